@@ -7,7 +7,8 @@ Without root there are no such file systems, and a measurement has to visit ever
 It is therefore rare, unless the disk's free space, which is cheap to read, falls by enough that a limit may
 have been crossed. A program can hide files from it, so the blame for a full disk is then an estimate.
 
-A shortage of inodes is relieved like one of bytes. An exact directory takes none of the disk's inodes.
+An exact directory takes none of the disk's inodes. The others' inodes count toward their user's share, together
+with those of the user's images. A shortage of inodes is relieved like one of bytes.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import contextlib
 import math
 import threading
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -120,17 +121,28 @@ def _weigh_inodes(amount: DiskAmount) -> int:
     return amount.inodes * MIN_ENTRY_BYTES
 
 
+class CachedFiles(msgspec.Struct, frozen=True):
+    """Describes the executor's caches on the same disk. The default is that there are none."""
+
+    count_used: Callable[[], DiskAmount] = DiskAmount
+    list_held_inodes: Callable[[], Mapping[str, int]] = dict
+    """Returns the inodes that each user keeps from being evicted."""
+
+
 class DiskBudget:
     """Watches the directories on the disk of ``path``.
 
-    Call ``enforce`` several times a second. Thread-safe. ``count_cached`` returns what the executor's
-    caches take on the disk, so that no sandbox is suspected of hiding that.
+    Call ``enforce`` several times a second. Thread-safe. ``user_share`` is the fraction of the
+    disk's inodes that one user may take, of those that other files leave.
     """
 
     def __init__(
-        self, path: Path, clock: Clock, count_cached: Callable[[], DiskAmount] = DiskAmount
+        self, path: Path, clock: Clock, cached: CachedFiles = CachedFiles(), user_share: float = 1.0
     ) -> None:
-        self._count_cached = count_cached
+        self._cached = cached
+        self._user_share = user_share
+        self._inode_pool = 0
+        """The inodes that directories and caches can take together."""
         self._path = path
         self._clock = clock
         self._lock = threading.Lock()
@@ -142,6 +154,9 @@ class DiskBudget:
         with self._lock:
             directory.unexplained_baseline = self._count_unexplained()
             directory.initial_unexplained = directory.unexplained_baseline
+            if all(item.is_exact for item in self._directories):
+                self._inode_pool = 0
+            self._update_inode_pool()
             self._directories.append(directory)
 
     def remove(self, directory: BoundedDirectory) -> None:
@@ -173,14 +188,33 @@ class DiskBudget:
                 if not directory.is_evicted:
                     by_user.setdefault(directory.user, []).append(directory)
 
-            for directories in by_user.values():
+            self._update_inode_pool()
+            held_inodes = self._cached.list_held_inodes()
+            for user, directories in by_user.items():
                 _enforce_limits(directories)
+                if space.free_inodes is not None:
+                    self._enforce_inode_share(directories, held_inodes.get(user, 0))
                 self._start_measurements(directories, now, is_short=is_short)
 
             if space.size and space.lacks_inodes(_MIN_FREE_INODES):
-                self._relieve_disk(now, _weigh_inodes)
+                self._relieve_disk(now, _weigh_inodes, held_inodes)
             if _count_bytes_above_reserve(space) < unwritten_bytes:
-                self._relieve_disk(now, _weigh_bytes)
+                self._relieve_disk(now, _weigh_bytes, {})
+
+    def _update_inode_pool(self) -> None:
+        # It never shrinks beside a directory, or files that one user hides would cut another's share.
+        self._inode_pool = max(self._inode_pool, -self._count_unexplained().inodes)
+
+    def _enforce_inode_share(self, directories: Sequence[BoundedDirectory], held: int) -> None:
+        """Evict a user's directory with the most inodes, if they take the user beyond the share."""
+        largest = max(directories, key=lambda item: item.used_inodes)
+        total = held + sum(item.used_inodes for item in directories)
+        is_worth_it = _weigh_inodes(largest.used) >= _MIN_PENALIZED_BYTES
+        if is_worth_it and total > self._user_share * self._inode_pool:
+            _evict(
+                largest,
+                "Its owner's files and images exceeded their share of the executor's inodes.",
+            )
 
     def _measure_exact_directories(self) -> int:
         """Update their sizes, and return how many of their bytes have yet to reach the disk."""
@@ -248,12 +282,14 @@ class DiskBudget:
                 directory.unexplained_baseline = self._count_unexplained()
 
     def _count_unexplained(self) -> DiskAmount:
-        """Return the disk's usage that no measurement accounts for. Only its changes mean anything."""
+        """Return the disk's usage that no measurement accounts for, less the disk's size."""
         space = disk.measure(self._path)
-        explained = sum((item.used for item in self._directories), self._count_cached())
+        explained = sum((item.used for item in self._directories), self._cached.count_used())
         return DiskAmount() - DiskAmount(space.free, space.free_inodes or 0) - explained
 
-    def _relieve_disk(self, now: float, weigh: Callable[[DiskAmount], int]) -> None:
+    def _relieve_disk(
+        self, now: float, weigh: Callable[[DiskAmount], int], held_inodes: Mapping[str, int]
+    ) -> None:
         """Evict the largest directory of the user who has the most of the resource that ``weigh`` selects.
 
         A directory that cannot be measured completely and in time is blamed for the unexplained growth.
@@ -278,6 +314,9 @@ class DiskBudget:
             suspected[item.user] = max(suspected[item.user], hidden_bytes)
             sizes[item] = weigh(item.used) + hidden_bytes
         totals = measured + suspected
+        for user in totals:
+            if totals[user] >= _MIN_PENALIZED_BYTES:  # ending it must relieve the disk at once
+                totals[user] += weigh(DiskAmount(inodes=held_inodes.get(user, 0)))
 
         # If far more has appeared than any user seems to have, a running program may have hidden it.
         threshold = max(2 * max(totals.values(), default=0), disk.measure(self._path).reserve())

@@ -8,7 +8,7 @@ import pytest
 from accord.core.model.errors import OwnLimitExceeded, SandboxError
 from accord.core.model.limits import MIB
 from accord.core.model.user import DiskSpace
-from accord.sandbox.disk_budget import BoundedDirectory, DiskBudget, Measurement
+from accord.sandbox.disk_budget import BoundedDirectory, CachedFiles, DiskBudget, Measurement
 from accord.sandbox.guest import file_trees
 from accord.system import disk
 from tests.support.clock import FakeClock
@@ -22,9 +22,17 @@ class Disk:
         self.free_mib = 1000
         self.free_inodes = 100_000
         self.cached = disk.DiskAmount()
+        self.held = {}
         self.evictions: queue.SimpleQueue[SandboxError] = queue.SimpleQueue()
         self.clock = FakeClock()
-        self.budget = DiskBudget(path, self.clock, lambda: self.cached)
+        self.budget = DiskBudget(
+            path, self.clock, CachedFiles(lambda: self.cached, lambda: self.held), 0.75
+        )
+
+    def hold_image(self, user, inodes):
+        self.held[user] = inodes
+        self.cached += disk.DiskAmount(inodes=inodes)
+        self.free_inodes -= inodes
 
     def measure(self):
         return DiskSpace(free=self.free_mib * MIB, size=1000 * MIB, free_inodes=self.free_inodes)
@@ -106,9 +114,31 @@ def test_a_full_disk_costs_only_the_user_who_has_the_most(shared):
 
 
 def test_a_shortage_of_inodes_costs_the_user_who_has_the_most_inodes(shared):
-    many_bytes = shared.write("bob", 450, inodes=1000)
-    many_inodes = shared.write("ann", 400, inodes=98_000)
+    many_bytes = shared.write("bob", 450, inodes=39_000)
+    many_inodes = shared.write("ann", 400, inodes=60_000)
     assert (many_bytes.is_evicted, many_inodes.is_evicted) == (False, True)
+
+
+def test_a_shortage_of_inodes_counts_the_images_that_a_user_holds(shared):
+    shared.hold_image("ann", 50_000)
+    with_image = shared.write("ann", 1, inodes=19_000)
+    more_files = shared.write("bob", 1, inodes=30_000)
+    assert (with_image.is_evicted, more_files.is_evicted) == (True, False)
+
+
+def test_files_and_images_together_have_one_share_of_the_inodes(shared):
+    shared.hold_image("ann", 50_000)
+    assert [shared.write("ann", 1, inodes=count).is_evicted for count in (10_000, 20_000)] == [
+        False,
+        True,
+    ]
+
+
+def test_inodes_that_one_user_hides_do_not_cut_the_share_of_another(shared):
+    honest = shared.write("bob", 1, inodes=60_000)
+    shared.free_inodes -= 35_000
+    shared.budget.enforce()
+    assert not honest.is_evicted
 
 
 def test_a_shortage_of_inodes_costs_no_directory_that_has_its_own(shared):

@@ -103,8 +103,8 @@ class InodeShares(LayerShares):
 
     def describe_used_up(self) -> str:
         return (
-            "The environments that you use take your share of the inodes on the executor's disk. "
-            "End some workspaces or tasks first."
+            "The environment does not fit into your share of the inodes on the executor's disk, beside "
+            "those that are in use. End some of your workspaces or tasks, or try again later."
         )
 
 

@@ -134,7 +134,7 @@ class DeletedFiles:
         self._seen.add(identity)
         if stat.S_ISSOCK(status.st_mode):
             self._check_for(_QUEUED_DESCRIPTORS_PATTERN, f"{process_dir}/fdinfo/{fd}")
-        elif stat.S_ISREG(status.st_mode) and not status.st_nlink:
+        elif not status.st_nlink:
             size = max(MIN_ENTRY_BYTES, status.st_blocks * _STAT_BLOCK_BYTES)
             if not os.statvfs(link).f_blocks:  # the file system of memfds reports no size
                 self.memfd_bytes += size
