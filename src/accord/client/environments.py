@@ -22,7 +22,6 @@ from typing import TypeVar
 
 from accord.client.api import Client
 from accord.client.errors import AccordClientError, Forbidden
-from accord.client.proxies import check_proxy_variables
 
 LOCAL_PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 _LOCAL_MACHINE = {"arm64": "aarch64", "AMD64": "x86_64"}.get(platform.machine(), platform.machine())
@@ -206,6 +205,9 @@ def install_packages(
     pip_args: Sequence[str], directory: Path, cross_target: PythonTarget | None
 ) -> None:
     """Install packages for this Python, or for ``cross_target``, which allows only prebuilt wheels."""
+    # urllib3 is slow to import, and a worker that imports this module may not have it.
+    from accord.client.proxies import check_proxy_variables
+
     check_proxy_variables()
 
     uv = shutil.which("uv")

@@ -20,7 +20,6 @@ from typing import Any
 from accord.client.api import Client
 from accord.client.errors import AccordClientError, Forbidden
 from accord.client.image_layers import ImageFiles, open_layer
-from accord.client.proxies import check_proxy_variables
 
 _ARCHITECTURES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
 _DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -120,6 +119,8 @@ def _layout_directory(reference: str, architecture: str) -> Path:
 
 def _pull(reference: str, architecture: str, layout: Path) -> None:
     """Copy the image to an OCI layout. skopeo verifies the digests, and skips layers that are there."""
+    from accord.client.proxies import check_proxy_variables  # urllib3 is slow to import
+
     check_proxy_variables()
 
     skopeo = shutil.which("skopeo")
