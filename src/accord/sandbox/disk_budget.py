@@ -7,8 +7,8 @@ Without root there are no such file systems, and a measurement has to visit ever
 It is therefore rare, unless the disk's free space, which is cheap to read, falls by enough that a limit may
 have been crossed. A program can hide files from it, so the blame for a full disk is then an estimate.
 
-An exact directory takes none of the disk's inodes. The others' inodes count toward their user's share, together
-with those of the user's images. A shortage of inodes is relieved like one of bytes.
+An exact directory takes none of the disk's inodes. The others' inodes count toward their user's share,
+together with those of the user's images. A shortage of inodes is relieved like one of bytes.
 """
 
 from __future__ import annotations
@@ -208,9 +208,9 @@ class DiskBudget:
     def _enforce_inode_share(self, directories: Sequence[BoundedDirectory], held: int) -> None:
         """Evict a user's directory with the most inodes, if they take the user beyond the share."""
         largest = max(directories, key=lambda item: item.used_inodes)
-        total = held + sum(item.used_inodes for item in directories)
-        is_worth_it = _weigh_inodes(largest.used) >= _MIN_PENALIZED_BYTES
-        if is_worth_it and total > self._user_share * self._inode_pool:
+        files = sum((item.used for item in directories), DiskAmount())
+        has_files = _weigh_inodes(files) >= _MIN_PENALIZED_BYTES
+        if has_files and files.inodes + held > self._user_share * self._inode_pool:
             _evict(
                 largest,
                 "Its owner's files and images exceeded their share of the executor's inodes.",

@@ -22,7 +22,7 @@ class Disk:
         self.free_mib = 1000
         self.free_inodes = 100_000
         self.cached = disk.DiskAmount()
-        self.held = {}
+        self.held: dict[str, int] = {}
         self.evictions: queue.SimpleQueue[SandboxError] = queue.SimpleQueue()
         self.clock = FakeClock()
         self.budget = DiskBudget(

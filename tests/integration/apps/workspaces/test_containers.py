@@ -694,7 +694,8 @@ def test_a_link_into_sys_cannot_fake_a_fault_of_the_machine(box):
     box.run("ln -sf /sys/class/net/lo/power/autosuspend_delay_ms /etc/group")
     assert box.run("echo ran") == "ran\n"
 
-    box.instance.perform("read", Start(argv=("read", '["/etc/group"]'), cwd="/", is_helper=True))
+    start = Start(argv=("read", '["/etc/group"]'), cwd="/", user="root", is_helper=True)
+    box.instance.perform("read", start)
     assert box.wait("read")[1].exit_code not in MACHINE_ERRNOS
 
 

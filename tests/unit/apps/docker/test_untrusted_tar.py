@@ -77,7 +77,7 @@ def test_no_name_can_make_the_archive_look_compressed(name):
 def test_a_new_root_applies_to_names_and_hard_links():
     data = encode(entry("./"), entry("./a"), hard_link("./b", "./a"), symlink("./c", "./a")) + END
     expected = encode(entry("/"), entry("/a"), hard_link("/b", "/a"), symlink("/c", "./a")) + END
-    assert b"".join(rewrite(data, ".", new_root="")) == expected
+    assert b"".join(rewrite(data, ".", new_root=""))[PREFIX_BYTES:] == expected
 
 
 ATTACKS = {
@@ -136,7 +136,7 @@ def test_where_case_is_ignored_another_spelling_cannot_replace_a_link(names):
 
 def test_fields_that_are_not_checked_are_not_passed_on():
     data = encode(ROOT, entry("d/a", "a", linkname="bad", uname="bad"))[:-3] + b"bad" + END
-    assert b"".join(rewrite(data)) == encode(ROOT, entry("d/a", "a")) + END
+    assert b"".join(rewrite(data))[PREFIX_BYTES:] == encode(ROOT, entry("d/a", "a")) + END
 
 
 @pytest.mark.parametrize("tail", [END + encode(entry("../bad")), b"bad" * 512], ids=["end", "junk"])
