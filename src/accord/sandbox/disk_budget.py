@@ -156,7 +156,7 @@ class DiskBudget:
             directory.initial_unexplained = directory.unexplained_baseline
             if all(item.is_exact for item in self._directories):
                 self._inode_pool = 0
-            self._update_inode_pool()
+            self._update_inode_pool(disk.measure(self._path))
             self._directories.append(directory)
 
     def remove(self, directory: BoundedDirectory) -> None:
@@ -188,7 +188,7 @@ class DiskBudget:
                 if not directory.is_evicted:
                     by_user.setdefault(directory.user, []).append(directory)
 
-            self._update_inode_pool()
+            self._update_inode_pool(space)
             held_inodes = self._cached.list_held_inodes()
             for user, directories in by_user.items():
                 _enforce_limits(directories)
@@ -201,9 +201,11 @@ class DiskBudget:
             if _count_bytes_above_reserve(space) < unwritten_bytes:
                 self._relieve_disk(now, _weigh_bytes, {})
 
-    def _update_inode_pool(self) -> None:
-        # It never shrinks beside a directory, or files that one user hides would cut another's share.
-        self._inode_pool = max(self._inode_pool, -self._count_unexplained().inodes)
+    def _update_inode_pool(self, space: DiskSpace) -> None:
+        # It is independent of measurements, which a program can mislead. And it never shrinks beside a
+        # directory, or one user's files would cut another's share.
+        spare = (space.free_inodes or 0) + self._cached.count_used().inodes
+        self._inode_pool = max(self._inode_pool, spare)
 
     def _enforce_inode_share(self, directories: Sequence[BoundedDirectory], held: int) -> None:
         """Evict a user's directory with the most inodes, if they take the user beyond the share."""

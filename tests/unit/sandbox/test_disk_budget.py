@@ -134,6 +134,13 @@ def test_files_and_images_together_have_one_share_of_the_inodes(shared):
     ]
 
 
+def test_deleting_files_between_two_measurements_does_not_raise_the_share(shared):
+    shared.write("ann", 1, inodes=60_000)
+    shared.free_inodes += 60_000
+    shared.budget.enforce()
+    assert shared.write("bob", 1, inodes=80_000).is_evicted
+
+
 def test_inodes_that_one_user_hides_do_not_cut_the_share_of_another(shared):
     honest = shared.write("bob", 1, inodes=60_000)
     shared.free_inodes -= 35_000
