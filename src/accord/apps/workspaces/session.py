@@ -212,9 +212,8 @@ class Session:
     def _describe_delay(self, reply: Reply) -> Unavailable:
         if reply.lacks_room:
             return NoRoom(reply.message)
-        # While the executor answers, the progress is current, and has the registry's latest error.
-        is_starting = reply.is_moving or reply.outcome is CallState.PENDING
-        if is_starting and self.workspace.pull_progress:
+        # A pending call has no message. The document's progress is older, but names the pull.
+        if reply.outcome is CallState.PENDING and self.workspace.pull_progress:
             return Unavailable(self.workspace.pull_progress)
         return Unavailable(reply.message or "The workspace's executor does not respond.")
 

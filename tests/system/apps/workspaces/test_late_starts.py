@@ -94,7 +94,8 @@ def has_run(box):
 def test_a_command_fails_in_time_while_its_image_is_pulled_and_never_starts(evicted, registry):
     message = "has not started.* Pulling docker.io/a/b" + INFRASTRUCTURE
     with pytest.raises(e2b.RateLimitException, match=message):
-        evicted.commands.run(": >/tmp/ran", timeout=8)
+        # The last attempt begins before the executor has first stored the pull's progress.
+        evicted.commands.run(": >/tmp/ran", timeout=4)
 
     registry.may_continue.set()
     assert not has_run(evicted)
