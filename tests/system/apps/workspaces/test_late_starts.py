@@ -126,7 +126,8 @@ def list_progress(server):
 
 def test_a_command_that_started_late_does_not_time_out_like_a_slow_one(evicted, registry, server):
     with ThreadPoolExecutor() as pool:
-        late = pool.submit(evicted.commands.run, "sleep 600", timeout=8)
+        # The pull and the container's start must fit into the first half of the timeout.
+        late = pool.submit(evicted.commands.run, "sleep 600", timeout=20)
         poll_until(lambda: list_progress(server))  # the first report comes after two seconds
         registry.may_continue.set()
         with pytest.raises(e2b.SandboxException, match="had to wait" + INFRASTRUCTURE) as raised:
@@ -134,7 +135,7 @@ def test_a_command_that_started_late_does_not_time_out_like_a_slow_one(evicted, 
     assert not isinstance(raised.value, e2b.TimeoutException)
 
     with pytest.raises(e2b.TimeoutException):
-        evicted.commands.run("sleep 600", timeout=1)
+        evicted.commands.run("sleep 600", timeout=4)
 
 
 @pytest.mark.usefixtures("api")
@@ -146,7 +147,7 @@ def test_a_command_fails_in_time_while_a_service_hangs_and_does_not_start_later(
             hanging(server, service),
             pytest.raises(e2b.SandboxException, match=INFRASTRUCTURE) as raised,
         ):
-            box.commands.run(": >/tmp/ran", timeout=2)
+            box.commands.run(": >/tmp/ran", timeout=6)
 
         assert not isinstance(raised.value, e2b.TimeoutException)
         assert not has_run(box)

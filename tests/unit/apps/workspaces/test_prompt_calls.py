@@ -31,7 +31,10 @@ class Executor:
         )
 
     def _perform(self, begin):
-        self.clock.wait_event(self.is_prepared, None)
+        # A wait for an event that is set would count as a waiter for a moment, and let the time pass.
+        if not self.is_prepared.is_set():
+            self.clock.wait_event(self.is_prepared, None)
+
         if self.outcome is CallState.DONE:
             try:
                 begin()
