@@ -54,9 +54,9 @@ def measure_accord(reference: str) -> float:
         client.run(execute="true")  # the executor has then finished its self-test
         api = WorkspaceClient(client)
         before = read_cpu_seconds()
-        workspace = api.call("POST", "workspaces", template=reference)["id"]
+        workspace = api.create(reference).id
         process = api.start(workspace, "test -d /testbed")
-        assert api.wait(workspace, process, lambda *_: 0)["exit_code"] == 0
+        assert api.wait(process, lambda *_: 0).exit_code == 0
         return read_cpu_seconds() - before
 
 

@@ -123,19 +123,19 @@ def run_rollout(api: WorkspaceClient, image: Image) -> str | None:
     """Check an image's own file in a new workspace. Return its executor, or None if it failed."""
     output = bytearray()
     try:
-        workspace = api.call("POST", "workspaces", template=image.reference, memory=32 * MIB)
+        workspace = api.create(image.reference, memory=32 * MIB)
         try:
-            process = api.start(workspace["id"], "sha256sum source")
-            api.wait(workspace["id"], process, lambda _, data: output.extend(data))
+            process = api.start(workspace.id, "sha256sum source")
+            api.wait(process, lambda _, data: output.extend(data))
         finally:
-            api.call("DELETE", "workspaces", workspace["id"])
+            api.delete(workspace.id)
     except AccordClientError as error:
         print(f"{image.reference}: {error}", file=sys.stderr)
         return None
     if output != f"{image.checksum}  source\n".encode():
         print(f"{image.reference}: unexpected output {bytes(output)!r}", file=sys.stderr)
         return None
-    return str(workspace["executor"])
+    return workspace.executor
 
 
 def run_group(api: WorkspaceClient, image: Image) -> list[str | None]:

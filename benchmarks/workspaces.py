@@ -59,12 +59,10 @@ def main() -> None:
         api = WorkspaceClient(client)
 
         def create() -> str:
-            return str(api.call("POST", "workspaces", memory=MEMORY_BYTES, timeout=3600)["id"])
+            return str(api.create(memory=MEMORY_BYTES, timeout=3600).id)
 
         def run(workspace: str, command: str = "echo 1") -> None:
-            assert (
-                api.wait(workspace, api.start(workspace, command), lambda *_: 0)["exit_code"] == 0
-            )
+            assert api.wait(api.start(workspace, command), lambda *_: 0).exit_code == 0
 
         def run_task() -> None:
             assert client.run(execute="echo 1").stdout == "1\n"
@@ -78,15 +76,15 @@ def main() -> None:
 
         def change_and_fork() -> None:
             run(first, "date > file")
-            api.call("POST", "workspaces", first, "fork")
+            api.fork(first)
 
         report("a small change, and a fork", change_and_fork)
-        full = api.call("POST", "workspaces")["id"]
+        full = api.create().id
         run(full, "seq 50000 | xargs touch")
         report("a command after 50,000 files", lambda: run(full))
-        for _ in range(idle_count - len(api.call("GET", "workspaces")["items"])):
+        for _ in range(idle_count - len(api.list_all())):
             create()
-        count = len(api.call("GET", "workspaces")["items"])
+        count = len(api.list_all())
         each_mib = (read_memory_bytes() - memory) / count / (1 << 20)
         print(
             f"{count} idle: {each_mib:.1f} MiB each, {measure_idle_load() - load:.1%} of a core more"

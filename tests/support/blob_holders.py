@@ -289,15 +289,15 @@ def problem_comparator(client: Client) -> Steps:
 
 def write_workspace(client: Client, template: str = "base") -> tuple[str, bytes]:
     """Return a paused workspace, and the content of its file."""
-    call = WorkspaceClient(client).call
-    id_ = call("POST", "workspaces", template=template, on_timeout="pause", memory=128 << 20)["id"]
+    api = WorkspaceClient(client)
+    id_ = api.create(template, on_timeout="pause", memory=128 << 20).id
     request(client, "PUT", f"workspaces/{id_}/files?path=file", text := make_text())
-    call("POST", "workspaces", id_, "pause")
+    api.pause(id_)
     return id_, text
 
 
 def read_workspace(client: Client, id_: str, path: str = "file") -> bytes:
-    WorkspaceClient(client).call("POST", "workspaces", id_, "resume", timeout=600)
+    WorkspaceClient(client).resume(id_, timeout=600)
     return request(client, "GET", f"workspaces/{id_}/files?path={path}")
 
 
@@ -315,26 +315,26 @@ def workspace_of_deleted_image(client: Client) -> Steps:
 
 @covers()
 def fork_of_deleted_workspace(client: Client) -> Steps:
-    call = WorkspaceClient(client).call
+    api = WorkspaceClient(client)
     parent, text = write_workspace(client)
-    id_ = call("POST", "workspaces", parent, "fork")["id"]
-    call("POST", "workspaces", id_, "pause")
-    call("DELETE", "workspaces", parent)
+    id_ = api.fork(parent).id
+    api.pause(id_)
+    api.delete(parent)
     yield
     assert read_workspace(client, id_) == text
     yield
-    call("DELETE", "workspaces", id_)
+    api.delete(id_)
 
 
 @covers("snapshot/", "Snapshot")
 def snapshot(client: Client) -> Steps:
-    call = WorkspaceClient(client).call
+    api = WorkspaceClient(client)
     parent, text = write_workspace(client)
-    call("POST", "workspaces", parent, "snapshots", name="saved")
-    call("DELETE", "workspaces", parent)
+    api.create_snapshot(parent, "saved")
+    api.delete(parent)
     yield
-    id_ = call("POST", "workspaces", template="saved", memory=128 << 20)["id"]
+    id_ = api.create("saved", memory=128 << 20).id
     assert read_workspace(client, id_) == text
     yield
-    call("DELETE", "workspaces", id_)
-    call("DELETE", "snapshots", "saved")
+    api.delete(id_)
+    api.delete_snapshot("saved")

@@ -57,7 +57,9 @@ _MAX_SHOWN_CASES = 10
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class _ApiModel:
+class ApiModel:
+    """A JSON object of a response."""
+
     raw: Mapping[str, Any] = dataclasses.field(default_factory=dict, repr=False, compare=False)
     """The complete JSON response."""
 
@@ -75,7 +77,7 @@ class _ApiModel:
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Usage(_ApiModel):
+class Usage(ApiModel):
     """How a run of a program ended, and what it used. The fields are None without a result."""
 
     exit_code: int | None = None
@@ -215,7 +217,7 @@ class Frame(TypedDict):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Feedback(_ApiModel):
+class Feedback(ApiModel):
     """The first mismatch that a check found in an output."""
 
     check: str = ""
@@ -231,7 +233,7 @@ class Feedback(_ApiModel):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class ExceptionInfo(_ApiModel):
+class ExceptionInfo(ApiModel):
     """An uncaught exception of a Python program."""
 
     type: str = ""
@@ -480,7 +482,7 @@ class Task(StepUsage):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Batch(_ApiModel):
+class Batch(ApiModel):
     """Tasks that were submitted together."""
 
     id: str
@@ -614,7 +616,7 @@ class LanguageChoice(TypedDict):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Problem(_ApiModel):
+class Problem(ApiModel):
     """A problem as visible to the caller. Listings omit the statement, samples and rules."""
 
     name: str
@@ -668,7 +670,7 @@ class Problem(_ApiModel):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Assignment(_ApiModel):
+class Assignment(ApiModel):
     """A problem in a course. Students get their own deadline and number of attempts."""
 
     course: str
@@ -709,7 +711,7 @@ class Assignment(_ApiModel):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Score(_ApiModel):
+class Score(ApiModel):
     """One user's score on a problem or an assignment."""
 
     user: str
@@ -783,7 +785,7 @@ class Reputation(TypedDict):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Executor(_ApiModel):
+class Executor(ApiModel):
     """A machine that runs tasks."""
 
     name: str
@@ -843,7 +845,7 @@ class Executor(_ApiModel):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Judicator(_ApiModel):
+class Judicator(ApiModel):
     """A scheduler process."""
 
     name: str
@@ -874,7 +876,7 @@ class Judicator(_ApiModel):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class StoreMember(_ApiModel):
+class StoreMember(ApiModel):
     """An etcd or MongoDB member of a cluster."""
 
     kind: str

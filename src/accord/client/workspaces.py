@@ -7,121 +7,257 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import copy
 import json
 import threading
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Literal, Self, TypedDict, Unpack
 from urllib.parse import quote
 
 from accord.client.api import Client
-from accord.client.errors import AccordClientError, Unavailable, Unreachable
+from accord.client.errors import AccordClientError
+from accord.client.workspace_model import (
+    Build,
+    End,
+    ImageConfig,
+    Output,
+    Process,
+    SignalScope,
+    StreamName,
+    Workspace,
+    refine_error,
+)
 
 _BUILD_POLL_SECONDS = 0.5
 _PROGRESS_INTERVAL_SECONDS = 5.0
 _START_SECONDS = 3600.0
 """The timeout for starting a workspace. The first workspace on an executor waits for its image."""
-_CALL_SECONDS = 60.0
+_READ_SECONDS = 60.0
 _RETRY_DELAYS_SECONDS = (0.5,) * 60
 
 
-class WorkspaceClient:
-    """A client of the workspace API. All methods raise AccordClientError.
+class WorkspaceOptions(TypedDict, total=False):
+    """The options of a new workspace. Sizes are in bytes, and times in seconds."""
 
-    If a sandbox has ended, the error is Unavailable with the field ``restarts``.
+    timeout: float
+    on_timeout: Literal["kill", "pause"]
+    memory: int | None
+    lost_at_memory_limit: bool
+    cpus: float | None
+    processes: int | None
+    cwd: str
+    env: Mapping[str, str]
+    metadata: Mapping[str, str]
+    network: bool
+
+
+class ProcessOptions(TypedDict, total=False):
+    """The options of a new process. ``wait`` is the seconds to wait for its first output."""
+
+    user: str
+    cwd: str
+    env: Mapping[str, str]
+    timeout: float
+    stdin: bool
+    terminal: tuple[int, int] | None
+    wait: float
+
+
+class WorkspaceClient:
+    """A client of the workspace API. Thread-safe. Workspaces are named by their IDs.
+
+    All methods raise AccordClientError, including its subclasses in ``workspace_model``.
     """
 
     def __init__(self, client: Client) -> None:
         self._http = client._http  # The private transport is shared within the client package.
+        self._key: str | None = None
+        self._extra_seconds = _START_SECONDS
 
-    def call(self, method: str, *parts: str, **fields: Any) -> Any:
-        """Send a request to the path ``/api/v1/PART/PART``. Return the response's JSON, if it has any."""
-        options: dict[str, Any] = {"json": fields} if method == "POST" else {"params": fields}
-        response = self._http.request(
-            method, _path(*parts), idempotent=method == "GET", extra_time=_START_SECONDS, **options
-        )
-        return json.loads(response.content) if response.content else None
+    def copy_with_key(self, key: str, extra_seconds: float) -> Self:
+        """Return a client for one request, which the caller retries itself with this idempotency key.
 
-    def call_once(
-        self, method: str, *parts: str, key: str, extra_time: float, **fields: Any
-    ) -> Any:
-        """Like ``call``, for a caller that retries with the same idempotency ``key``.
-
-        ``extra_time`` is added to the timeout, in seconds.
+        ``extra_seconds`` is added to the timeout.
         """
-        options: dict[str, Any] = {"json": fields} if method == "POST" else {"params": fields}
-        response = self._http.request(
-            method,
-            _path(*parts),
-            idempotent=False,
-            extra_time=extra_time,
-            headers={"Idempotency-Key": key},
-            **options,
-        )
-        return json.loads(response.content) if response.content else None
+        other = copy.copy(self)
+        other._key = key
+        other._extra_seconds = extra_seconds
+        return other
 
-    def create(self, template: str, report: Callable[[str], None], **fields: Any) -> str:
-        """Return the ID of a new workspace. Another thread passes the progress of its pull to ``report``."""
+    # -- workspaces --------------------------------------------------------------------------
+
+    def create(self, template: str = "base", **options: Unpack[WorkspaceOptions]) -> Workspace:
+        """Return a new workspace, once it runs."""
+        return Workspace.from_json(self._send("POST", "workspaces", template=template, **options))
+
+    @contextlib.contextmanager
+    def report_pulls(self, template: str, report: Callable[[str], None]) -> Iterator[None]:
+        """During the block, let another thread pass the progress of a template's pull to ``report``."""
         done = threading.Event()
 
         def watch() -> None:
-            with contextlib.suppress(AccordClientError):  # the request itself reports it
+            with contextlib.suppress(AccordClientError):  # the block's own request reports it
                 while not done.wait(_PROGRESS_INTERVAL_SECONDS):
-                    items = self.call("GET", "workspaces")["items"]
-                    texts = (
-                        item["pull_progress"] for item in items if item["template"] == template
-                    )
+                    texts = (w.pull_progress for w in self.list_all() if w.template == template)
                     if text := next(filter(None, texts), ""):
                         report(text)
 
         threading.Thread(target=watch, daemon=True).start()
         try:
-            return str(self.call("POST", "workspaces", template=template, **fields)["id"])
+            yield
         finally:
             done.set()
 
-    def build(self, snapshot: str, **fields: Any) -> Any:
-        """Build a snapshot, and return the build's JSON once it is ready or has failed."""
-        build = self.call("POST", "snapshots", snapshot, "builds", **fields)
-        while build["status"] == "building":
+    def get(self, workspace: str) -> Workspace:
+        return Workspace.from_json(self._send("GET", "workspaces", workspace))
+
+    def list_all(self) -> list[Workspace]:
+        """Return the caller's workspaces, the newest first."""
+        return [Workspace.from_json(item) for item in self._send("GET", "workspaces")["items"]]
+
+    def delete(self, workspace: str) -> None:
+        self._send("DELETE", "workspaces", workspace)
+
+    def pause(self, workspace: str, *, keep_processes: bool = False) -> Workspace:
+        """Store the files, and free the memory unless the processes are kept."""
+        return self._change(workspace, "pause", keep_processes=keep_processes)
+
+    def resume(self, workspace: str, timeout: float | None = None) -> Workspace:
+        """Set a new timeout in seconds, by default the first one. That also ends a pause."""
+        return self._change(workspace, "resume", timeout=timeout)
+
+    def restore(self, workspace: str) -> Workspace:
+        """Let a lost workspace continue from its last checkpoint."""
+        return self._change(workspace, "restore")
+
+    def fork(self, workspace: str) -> Workspace:
+        """Return a new workspace with the same files."""
+        return self._change(workspace, "fork")
+
+    def _change(self, workspace: str, action: str, **fields: object) -> Workspace:
+        return Workspace.from_json(self._send("POST", "workspaces", workspace, action, **fields))
+
+    # -- images and snapshots ----------------------------------------------------------------
+
+    def get_image(self, name: str) -> ImageConfig:
+        """Look up a reference, an environment or a snapshot, without pulling its layers."""
+        return ImageConfig.from_json(self._send("GET", "images", name=name))
+
+    def create_snapshot(self, workspace: str, name: str) -> None:
+        self._send("POST", "workspaces", workspace, "snapshots", name=name)
+
+    def delete_snapshot(self, name: str) -> None:
+        self._send("DELETE", "snapshots", name)
+
+    def build(
+        self, snapshot: str, *, image: str, archive: str, directory: str, script: str
+    ) -> Build:
+        """Unpack an uploaded archive into an image and run a script. Return once that has ended."""
+        path = "snapshots", snapshot, "builds"
+        fields = {"image": image, "archive": archive, "directory": directory, "script": script}
+        build = Build.from_json(self._send("POST", *path, **fields))
+
+        while build.status == "building":
             self._http.sleep(_BUILD_POLL_SECONDS)
-            build = self.call("GET", "snapshots", snapshot, "builds", build["id"])
+            build = Build.from_json(self._send("GET", *path, build.id))
         return build
 
-    def start(self, workspace: str, command: str, **fields: Any) -> str:
-        """Start a command, and return the ID of its process."""
-        return str(
-            self.call("POST", "workspaces", workspace, "processes", command=command, **fields)["id"]
+    def save_build(self, snapshot: str, build: Build, environment: str) -> None:
+        """Store a build's image as an environment."""
+        path = "snapshots", snapshot, "builds", build.id, "environment"
+        self._send("POST", *path, name=environment)
+
+    # -- processes ---------------------------------------------------------------------------
+
+    def start(
+        self, workspace: str, command: str | Sequence[str], **options: Unpack[ProcessOptions]
+    ) -> Process:
+        """Start a line for a shell, or a program with its arguments."""
+        return self._start(workspace, "processes", command=command, **options)
+
+    def connect(self, workspace: str, port: int, data: bytes, *, wait: float = 0.0) -> Process:
+        """Start a process whose streams are a TCP connection to a port, and send the first bytes."""
+        return self._start(workspace, "connections", port=port, data=_encode(data), wait=wait)
+
+    def pack(self, workspace: str, path: str, *, has_content: bool, wait: float = 0.0) -> Process:
+        """Start a process that prints a path's status as a line of JSON, and then its tar archive."""
+        action = "pack" if has_content else "stat"
+        return self._start(workspace, "archives", action=action, path=path, wait=wait)
+
+    def unpack(self, workspace: str, path: str, *, owner: str, keep_types: bool) -> Process:
+        """Start a process that extracts its input, a tar archive, into a directory."""
+        fields = {"action": "unpack", "path": path, "owner": owner, "keep_types": keep_types}
+        return self._start(workspace, "archives", **fields)
+
+    def _start(self, workspace: str, kind: str, **fields: object) -> Process:
+        started = self._send("POST", "workspaces", workspace, kind, **fields)
+        output = Output.from_json(started["output"]) if started["output"] else Output()
+        return Process(
+            workspace=workspace, id=started["id"], pid=started["pid"], first_output=output
         )
 
-    def send(self, workspace: str, process: str, data: bytes = b"", **fields: Any) -> None:
-        """Send input to a process."""
-        text = base64.b64encode(data).decode()
-        self.call("POST", "workspaces", workspace, "processes", process, data=text, **fields)
+    def read(self, process: Process, offset: int) -> Output:
+        """Return the output from an offset on, or none after a few seconds."""
+        return Output.from_json(self._call_process("GET", process, offset=offset))
 
-    def wait(
-        self, workspace: str, process: str, write: Callable[[str, bytes], object]
-    ) -> Mapping[str, Any]:
-        """Pass each piece of a process's output to ``write`` with its stream's name, and return how the
-        process ended.
-        """
-        path = _path("workspaces", workspace, "processes", process)
-        output = {"next_offset": 0, "done": False}
-        delays = iter(_RETRY_DELAYS_SECONDS)
-        while not output["done"]:
+    def wait(self, process: Process, write: Callable[[StreamName, bytes], object]) -> End:
+        """Pass each piece of a process's output to ``write``, and return how the process has ended."""
+        reader = self.copy_with_key(process.id, _READ_SECONDS)
+        output = process.first_output
+        while True:
+            for chunk in output.chunks:
+                write(*chunk)
+            if output.end:
+                return output.end
+            output = reader._read_despite_outage(process, output.next_offset)
+
+    def _read_despite_outage(self, process: Process, offset: int) -> Output:
+        for delay in _RETRY_DELAYS_SECONDS:
             try:
-                params = {"offset": output["next_offset"]}
-                page = self._http.json("GET", path, params=params, extra_time=_CALL_SECONDS)
-            except (Unreachable, Unavailable) as error:
-                if "restarts" in error.document or (delay := next(delays, None)) is None:
+                return self.read(process, offset)
+            except AccordClientError as error:
+                if not error.retryable:
                     raise
-                self._http.sleep(delay)
-                continue
-            output = page
-            delays = iter(_RETRY_DELAYS_SECONDS)
-            for chunk in page["chunks"]:
-                write(chunk["stream"], base64.b64decode(chunk["data"]))
-        return output
+            self._http.sleep(delay)
+        return self.read(process, offset)
+
+    def write(self, process: Process, data: bytes) -> None:
+        """Send input. Raises Invalid if the process does not take it."""
+        self._call_process("POST", process, data=_encode(data))
+
+    def write_some(self, process: Process, data: bytes) -> int:
+        """Send as much input as the process reads within a few seconds, and return that many bytes."""
+        return int(self._call_process("POST", process, data=_encode(data), partial=True)["written"])
+
+    def close_input(self, process: Process) -> None:
+        self._call_process("POST", process, close=True)
+
+    def send_signal(self, process: Process, number: int, scope: SignalScope = "group") -> None:
+        self._call_process("POST", process, signal=number, signal_scope=scope)
+
+    def resize(self, process: Process, rows: int, columns: int) -> None:
+        self._call_process("POST", process, terminal=(rows, columns))
+
+    def _call_process(self, method: str, process: Process, **fields: object) -> Any:
+        path = "workspaces", process.workspace, "processes", process.id
+        return self._send(method, *path, **fields)
+
+    def _send(self, method: str, *parts: str, **fields: object) -> Any:
+        """Send a request to the path ``/api/v1/PART/PART``. Return the response's JSON, if it has any."""
+        try:
+            response = self._http.request(
+                method,
+                "/api/v1/" + "/".join(quote(part, safe="") for part in parts),
+                idempotent=method == "GET" and self._key is None,
+                extra_time=self._extra_seconds,
+                headers={"Idempotency-Key": self._key} if self._key else {},
+                json=fields if method == "POST" else None,
+                params=None if method == "POST" else fields,
+            )
+        except AccordClientError as error:
+            raise refine_error(error) from error.__cause__
+        return json.loads(response.content) if response.content else None
 
 
-def _path(*parts: str) -> str:
-    return "/api/v1/" + "/".join(quote(part, safe="") for part in parts)
+def _encode(data: bytes) -> str:
+    return base64.b64encode(data).decode()

@@ -192,11 +192,11 @@ echo '{"score":' $(stat -c %u submission/answer) '}' > results/results.json
     cluster.put_autograder("homework", {"environment": "box", "points": 50_000})
     assert cluster.wait(cluster.submit_to("homework", {"answer": ""}).id, 120).score == 50_000
     api = WorkspaceClient(cluster)
-    workspace = Workspace(api, api.call("POST", "workspaces", memory=64 << 20)["id"])
+    workspace = Workspace(api, api.create(memory=64 << 20).id)
     assert (
         workspace.run("sudo -u root sh -c 'touch /n; chown 65534 /n'; stat -c %u /n") == "65534\n"
     )
-    workspace.call("DELETE")
+    api.delete(workspace.id)
 
 
 def test_doctor_advice_improves_isolation_in_a_container(engine):

@@ -83,16 +83,16 @@ class Machine:
     def run(self, workspace: str, command: str) -> bytes:
         output = bytearray()
         process = self.workspaces.start(workspace, command)
-        self.workspaces.wait(workspace, process, lambda _, data: output.extend(data))
+        self.workspaces.wait(process, lambda _, data: output.extend(data))
         return bytes(output)
 
     @contextlib.contextmanager
     def open_workspace(self) -> Iterator[str]:
-        workspace = self.workspaces.call("POST", "workspaces", template="image")["id"]
+        workspace = self.workspaces.create("image").id
         try:
             yield workspace
         finally:
-            self.workspaces.call("DELETE", "workspaces", workspace)
+            self.workspaces.delete(workspace)
             poll_until(lambda: not any(self.server.data.glob("executor/workspaces/sandboxes/tmp*")))
 
     def submit_to_autograder(self) -> Task:
@@ -187,7 +187,7 @@ def test_a_workspace_fails_to_start_as_unavailable_and_then_starts(
 ) -> None:
     machine.empty_caches()
     with machine.fail(step, error), pytest.raises(Unavailable):
-        machine.workspaces.call("POST", "workspaces", template="image")
+        machine.workspaces.create("image")
 
     with machine.open_workspace() as workspace:
         assert machine.run(workspace, "echo ran") == b"ran\n"
@@ -195,7 +195,7 @@ def test_a_workspace_fails_to_start_as_unavailable_and_then_starts(
 
 def test_a_request_makes_three_attempts_to_start_a_workspace(machine: Machine) -> None:
     with machine.fail("start", "EIO"), pytest.raises(Unavailable, match="failed to start"):
-        machine.workspaces.call("POST", "workspaces", template="image")
+        machine.workspaces.create("image")
     assert machine.count_faults() == 3
 
 
@@ -217,11 +217,11 @@ def test_a_checkpoint_fails_as_unavailable_and_loses_nothing(machine: Machine, e
     with machine.open_workspace() as workspace:
         machine.run(workspace, "echo kept > /tmp/file")
         with machine.fail("checkpoint", error), pytest.raises(Unavailable):
-            machine.workspaces.call("POST", "workspaces", workspace, "fork")
+            machine.workspaces.fork(workspace)
 
-        fork = machine.workspaces.call("POST", "workspaces", workspace, "fork")["id"]
+        fork = machine.workspaces.fork(workspace).id
         assert machine.run(fork, "cat /tmp/file") == b"kept\n"
-        machine.workspaces.call("DELETE", "workspaces", fork)
+        machine.workspaces.delete(fork)
 
 
 @pytest.mark.parametrize("error", ERRNOS)
@@ -230,10 +230,10 @@ def test_a_restore_fails_as_unavailable_and_then_has_the_files(
 ) -> None:
     with machine.open_workspace() as workspace:
         machine.run(workspace, "echo kept > /tmp/file")
-        machine.workspaces.call("POST", "workspaces", workspace, "snapshots", name="saved")
+        machine.workspaces.create_snapshot(workspace, "saved")
         with machine.fail("restore", error), pytest.raises(Unavailable):
-            machine.workspaces.call("POST", "workspaces", template="saved")
+            machine.workspaces.create("saved")
 
-        restored = machine.workspaces.call("POST", "workspaces", template="saved")["id"]
+        restored = machine.workspaces.create("saved").id
         assert machine.run(restored, "cat /tmp/file") == b"kept\n"
-        machine.workspaces.call("DELETE", "workspaces", restored)
+        machine.workspaces.delete(restored)

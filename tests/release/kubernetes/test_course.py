@@ -76,7 +76,7 @@ def build_debian_image(directory: Path) -> str:
 
 
 def check_workspace_users(api: WorkspaceClient) -> None:
-    workspace = Workspace(api, api.call("POST", "workspaces", template="autograder-base")["id"])
+    workspace = Workspace(api, api.create("autograder-base").id)
     workspace.run("useradd ada && install -m 600 -o nobody /dev/null /secret")
     assert workspace.run("runuser -u ada -- id -un; stat -c %u /secret") == "ada\n65534\n"
     workspace.run("! runuser -u ada -- cat /secret")

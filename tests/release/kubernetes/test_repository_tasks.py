@@ -63,7 +63,7 @@ def test_the_gold_patch_gets_1_and_the_empty_patch_0(
     with installation.connect() as client:
         assert client.run(execute=f"test -e {SECRET_PATH} || echo hidden").stdout == "hidden\n"
         api = WorkspaceClient(client)
-        workspace = Workspace(api, api.call("POST", "workspaces", template=INSTANCE.name)["id"])
+        workspace = Workspace(api, api.create(INSTANCE.name).id)
         workspace.run(f"test ! -e {SECRET_PATH}")
         assert workspace.run("stat -c %u /testbed/docs") == f"{SPARE_ID}\n"
-        api.call("DELETE", "workspaces", workspace.id)  # or the executor drains for five minutes
+        api.delete(workspace.id)  # or the executor drains for five minutes

@@ -74,7 +74,7 @@ def check_ordinary_user(mode, tmp_path, pod_options=None):
         api = WorkspaceClient(stack.enter_context(Client(server.url)))
         if mode == "neither":
             with pytest.raises(AccordClientError, match=r"/etc/subuid.*--workspaces-single-user"):
-                api.call("POST", "workspaces")
+                api.create()
             return
         image = build_image(
             tmp_path,
@@ -85,16 +85,13 @@ def check_ordinary_user(mode, tmp_path, pod_options=None):
             ],
         )
         assert accord(server, "env", "create", "box", "--image", image).returncode == 0
-        workspace = Workspace(
-            api, api.call("POST", "workspaces", template="box", memory=32 << 20)["id"]
-        )
+        workspace = Workspace(api, api.create("box", memory=32 << 20).id)
         workspace.run("touch /own; chown 7 /own")
-        assert workspace.wait(api.start(workspace.id, "dd if=/dev/zero of=/dev/null bs=99M"))[1][
-            "out_of_memory"
-        ]
-        poll_until(lambda: workspace.call("GET")["state"] == "idle")
+        _, end = workspace.wait(api.start(workspace.id, "dd if=/dev/zero of=/dev/null bs=99M"))
+        assert end.out_of_memory
+        poll_until(lambda: api.get(workspace.id).state == "idle")
         poll_until(lambda: not any((server.data / "executor/workspaces/sandboxes").iterdir()))
-        assert workspace.call("GET")["single_user"] == (mode == "single user")
+        assert api.get(workspace.id).single_user == (mode == "single user")
         if mode == "range":
             assert workspace.run("stat -c %u /secret/key /own") == "5\n7\n"
             assert "denied" in workspace.wait(api.start(workspace.id, "ls /secret", user="7"))[0]
@@ -115,7 +112,7 @@ def check_missing_ids(server, api, workspace, tmp_path):
     image = build_image(tmp_path, [entry("airflow", uid=50_000)])
     assert accord(server, "env", "create", "gap", "--image", image).returncode == 0
     with pytest.raises(AccordClientError, match=r"airflow.* belongs to 50000:0"):
-        api.start(api.call("POST", "workspaces", template="gap", memory=32 << 20)["id"], "true")
+        api.start(api.create("gap", memory=32 << 20).id, "true")
 
 
 def check_autograder(client, mode):

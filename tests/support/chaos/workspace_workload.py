@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from accord.client import AccordClientError, Client
+from accord.client.workspace_model import WorkspaceLost
 from accord.client.workspaces import WorkspaceClient
 from accord.ports.clock import Clock
 from accord.system.clock import SystemClock
@@ -92,13 +93,11 @@ class WorkspaceWorkload:
     def __enter__(self) -> WorkspaceWorkload:
         """Raises AccordClientError."""
         for number in range(self._count):
-            created = self._workspaces.call(
-                "POST", "workspaces", memory=_MEMORY_BYTES, timeout=86400
-            )
-            self._observations[created["id"]] = []
-            self._has_daemon[created["id"]] = number < self._count * 2 / 3
-            self._visit(created["id"])
-            self._turns.put(created["id"])
+            created = self._workspaces.create(memory=_MEMORY_BYTES, timeout=86400)
+            self._observations[created.id] = []
+            self._has_daemon[created.id] = number < self._count * 2 / 3
+            self._visit(created.id)
+            self._turns.put(created.id)
         for thread in self._threads:
             thread.start()
         return self
@@ -111,7 +110,7 @@ class WorkspaceWorkload:
             self._stop.clear()
             for workspace in self._observations:
                 self._visit(workspace)
-                self._workspaces.call("DELETE", "workspaces", workspace)
+                self._workspaces.delete(workspace)
             self._client.close()
 
     @property
@@ -151,14 +150,14 @@ class WorkspaceWorkload:
 
     def _take_checkpoint(self, workspace: str, latest: Observation) -> None:
         with contextlib.suppress(AccordClientError):  # the next command finds out about a loss
-            self._workspaces.call("POST", "workspaces", workspace, "snapshots", name=workspace)
+            self._workspaces.create_snapshot(workspace, workspace)
             latest.is_checkpointed = True
-            self._workspaces.call("DELETE", "snapshots", workspace)
+            self._workspaces.delete_snapshot(workspace)
 
     def _restore(self, workspace: str) -> None:
         self._loss_counts[workspace] += 1
         with contextlib.suppress(AccordClientError):  # the next command then fails again
-            self._workspaces.call("POST", "workspaces", workspace, "restore")
+            self._workspaces.restore(workspace)
 
     def _visit(self, workspace: str) -> None:
         """Send new commands until one is acknowledged."""
@@ -168,7 +167,7 @@ class WorkspaceWorkload:
                 observation = self._run_command(workspace)
             except AccordClientError as error:
                 observation, failure = None, str(error)
-                if error.document.get("lost"):
+                if isinstance(error, WorkspaceLost):
                     self._restore(workspace)
             if observation is not None:
                 self._observations[workspace].append(observation)
@@ -187,10 +186,10 @@ class WorkspaceWorkload:
             number=number, ledger=self._sandbox_ledger, has_daemon=self._has_daemon[workspace]
         )
         process = self._workspaces.start(workspace, command)
-        end = self._workspaces.wait(workspace, process, lambda _, data: output.extend(data))
+        end = self._workspaces.wait(process, lambda _, data: output.extend(data))
         match output.decode().split():
             case [boot_id, *log] if (
-                end["exit_code"] == 0 and log[-1:] == [str(number)] and "-" in boot_id
+                end.exit_code == 0 and log[-1:] == [str(number)] and "-" in boot_id
             ):
                 return Observation(number, self._loss_counts[workspace], boot_id, [*map(int, log)])
         return None

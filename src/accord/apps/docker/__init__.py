@@ -1,5 +1,6 @@
 """``accord docker``: Docker's Engine API on the client's machine, with a workspace for each container.
 
 ``server`` speaks HTTP, and ``endpoints`` has the API. ``engine`` keeps the tables of images and containers.
-``container`` gives a ``workspace`` Docker's lifecycle. Only the gateway's public API is used.
+``container`` gives a ``workspace`` Docker's lifecycle. It leaves its decisions to ``lifecycle``, ``lease``
+and ``outages``, which do no I/O. Only the gateway's public API is used.
 """

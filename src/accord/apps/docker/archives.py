@@ -68,8 +68,12 @@ def read_archive(
 
     Raises DaemonError, and so do the chunks.
     """
-    action = "pack" if has_content else "stat"
-    process = Process(workspace, "archives", action=action, path=path, wait=FIRST_OUTPUT_SECONDS)
+    process = Process(
+        workspace,
+        lambda client: client.pack(
+            workspace.id, path, has_content=has_content, wait=FIRST_OUTPUT_SECONDS
+        ),
+    )
     chunks = _read_output(process)
     try:
         head = bytearray()
@@ -118,12 +122,18 @@ def parse_status(line: bytes, path: str) -> PathStatus:
     return msgspec.structs.replace(status, name=name, link_target=target)
 
 
-def write_archive(workspace: Workspace, path: str, archive: IO[bytes], **fields: Any) -> None:
+def write_archive(
+    workspace: Workspace, path: str, archive: IO[bytes], *, owner: str, keep_types: bool
+) -> None:
     """Extract a tar archive, which may be compressed. Raises DaemonError."""
     opener = _OPENERS_BY_MAGIC.get(archive.read(3))
     archive.seek(0)
     source = opener(archive) if opener else archive
-    process = Process(workspace, "archives", action="unpack", path=path, **fields)
+
+    process = Process(
+        workspace,
+        lambda client: client.unpack(workspace.id, path, owner=owner, keep_types=keep_types),
+    )
     try:
         process.feed(iter(lambda: source.read(MAX_INPUT_BYTES), b""))
     except (OSError, EOFError, lzma.LZMAError, zlib.error) as error:
@@ -139,9 +149,7 @@ def _read_output(process: Process) -> Iterator[bytes]:
             yield data
         else:
             message = (message + data)[:_MAX_LINE_BYTES]
-    if process.exit_code:
-        text = (
-            message.decode(errors="replace")
-            or f"The copy ended with exit code {process.exit_code}."
-        )
-        raise _ERRORS_BY_ERRNO.get(process.exit_code, DaemonError)(text)
+
+    if exit_code := process.end.shell_exit_code:
+        text = message.decode(errors="replace") or f"The copy ended with exit code {exit_code}."
+        raise _ERRORS_BY_ERRNO.get(exit_code, DaemonError)(text)

@@ -13,9 +13,10 @@ import msgspec
 
 from accord.apps.docker.archives import PathStatus
 from accord.apps.docker.config import HOSTNAME, format_env
-from accord.apps.docker.container import DAEMON_ERROR_EXIT_CODE, Container, Status
+from accord.apps.docker.container import Container
 from accord.apps.docker.execs import Exec
 from accord.apps.docker.images import Image
+from accord.apps.docker.lifecycle import DAEMON_ERROR_EXIT_CODE, Status
 
 _GO_FILE_TYPES = {
     stat.S_IFDIR: 1 << 31,

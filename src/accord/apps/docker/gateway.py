@@ -6,17 +6,16 @@ import contextlib
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from http import HTTPStatus
-from typing import Any
+from typing import TypeVar
 
+from accord.apps.docker.lease import LEASE_SECONDS
 from accord.client import AccordClientError, NotFound
 from accord.client.transport import new_idempotency_key
-from accord.client.workspaces import WorkspaceClient
+from accord.client.workspace_model import NoRoom
+from accord.client.workspaces import WorkspaceClient, WorkspaceOptions
 from accord.core.model.failures import exponential_delay
 from accord.ports.clock import Clock
 
-LEASE_SECONDS = 300.0
-"""A workspace's timeout. It is renewed, so it ends the workspace only if the client's machine has died."""
 _OUTAGE_TIMEOUT_SECONDS = 180.0
 """With a request's own timeout, this stays below the five minutes that an idempotency key lasts."""
 _CALL_TIMEOUT_SECONDS = 30.0
@@ -27,6 +26,9 @@ MAX_CONCURRENT_DELETES = 32
 _RUN_KEY = "accord.docker.run"
 _ATTEMPT_KEY = "accord.docker.attempt"
 
+T = TypeVar("T")
+Send = Callable[[WorkspaceClient], T]
+"""Sends one request with the client that it is given."""
 OnRetry = Callable[[AccordClientError], None]
 
 
@@ -38,78 +40,59 @@ class Gateway:
         self._run_id = run_id
         self.clock = clock
 
-    def call(
-        self, method: str, *parts: str, on_retry: OnRetry = lambda _error: None, **fields: Any
-    ) -> Any:
+    def call(self, send: Send[T], on_retry: OnRetry = lambda _error: None) -> T:
         """Send a request, which takes effect only once. ``on_retry`` may raise to give up."""
-        key = new_idempotency_key()
-        return self._retry(
-            lambda: self._client.call_once(
-                method, *parts, key=key, extra_time=_CALL_TIMEOUT_SECONDS, **fields
-            ),
-            on_retry,
-        )
+        client = self._client.copy_with_key(new_idempotency_key(), _CALL_TIMEOUT_SECONDS)
+        return self._retry(lambda: send(client), on_retry)
 
-    def create_workspace(self, name: str, on_retry: OnRetry, **fields: Any) -> str:
+    def create_workspace(
+        self, name: str, template: str, options: WorkspaceOptions, on_retry: OnRetry
+    ) -> str:
         """Return the ID of a running workspace, after waiting for room for as long as it takes."""
-        attempts: list[str] = []
+        attempt = ""
 
-        def create() -> Any:
-            attempts.append(new_idempotency_key())
-            metadata = {_RUN_KEY: self._run_id, _ATTEMPT_KEY: attempts[-1], "container": name[:200]}
-            return self._client.call_once(
-                "POST",
-                "workspaces",
-                key=attempts[-1],
-                extra_time=_PULL_TIMEOUT_SECONDS,
-                timeout=LEASE_SECONDS,
-                metadata=metadata,
-                **fields,
-            )
+        def create() -> str:
+            nonlocal attempt
+            attempt = new_idempotency_key()
+            metadata = {_RUN_KEY: self._run_id, _ATTEMPT_KEY: attempt, "container": name[:200]}
+            client = self._client.copy_with_key(attempt, _PULL_TIMEOUT_SECONDS)
+            owned: WorkspaceOptions = {**options, "timeout": LEASE_SECONDS, "metadata": metadata}
+            return client.create(template, **owned).id
 
         def discard_attempt(error: AccordClientError) -> None:
-            if not lacks_room(error):  # a gateway that has died leaves its workspace behind
-                self._delete_matching(_ATTEMPT_KEY, attempts[-1])
+            if not isinstance(error, NoRoom):  # a gateway that has died leaves its workspace behind
+                self._delete_matching(_ATTEMPT_KEY, attempt)
             on_retry(error)
 
-        return str(self._retry(create, discard_attempt)["id"])
+        return self._retry(create, discard_attempt)
 
     def delete_workspace(self, workspace_id: str) -> None:
         with contextlib.suppress(NotFound):
-            self.call("DELETE", "workspaces", workspace_id)
+            self.call(lambda client: client.delete(workspace_id))
 
     def delete_all_workspaces(self) -> None:
         """Delete this run's workspaces, including those that are still starting."""
         self._delete_matching(_RUN_KEY, self._run_id)
 
     def _delete_matching(self, key: str, value: str) -> None:
-        items = self.call("GET", "workspaces")["items"]
-        matching = [item["id"] for item in items if item["metadata"].get(key) == value]
+        workspaces = self.call(WorkspaceClient.list_all)
+        matching = [each.id for each in workspaces if each.metadata.get(key) == value]
         with ThreadPoolExecutor(MAX_CONCURRENT_DELETES) as pool:
             list(pool.map(self.delete_workspace, matching))
 
-    def _retry(self, send: Callable[[], Any], on_retry: OnRetry) -> Any:
+    def _retry(self, send: Callable[[], T], on_retry: OnRetry) -> T:
         failure_count = 0
         deadline = None
         while True:
             try:
                 return send()
             except AccordClientError as error:
-                if deadline is None or lacks_room(error):
+                if deadline is None or isinstance(error, NoRoom):
                     deadline = self.clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS
-                if not _is_outage(error) or self.clock.monotonic() > deadline:
+                if not error.retryable or self.clock.monotonic() > deadline:
                     raise
                 on_retry(error)
+
             failure_count += 1
             delay = exponential_delay(failure_count, _MIN_RETRY_SECONDS, _MAX_RETRY_SECONDS)
             self.clock.wait_event(threading.Event(), delay)
-
-
-def lacks_room(error: AccordClientError) -> bool:
-    """Return whether the server works, but has no capacity for the request yet."""
-    return "no_room" in error.document or error.status == HTTPStatus.TOO_MANY_REQUESTS
-
-
-def _is_outage(error: AccordClientError) -> bool:
-    has_sandbox_ended = "restarts" in error.document
-    return error.retryable and not has_sandbox_ended

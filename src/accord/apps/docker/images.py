@@ -7,13 +7,11 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Mapping
-
-import msgspec
 
 from accord.apps.docker.errors import DaemonError, Missing, Unsupported
 from accord.apps.docker.gateway import Gateway
 from accord.client import AccordClientError, NotFound
+from accord.client.workspace_model import ImageConfig
 from accord.core.model.images import IMAGE_ARCHITECTURES
 
 _HUB_PREFIX_PATTERN = re.compile(r"^((index\.)?docker\.io/)?(library/(?!.*/))?")
@@ -24,19 +22,8 @@ class PullFailed(DaemonError):
     """The server could not look up an image that may well exist."""
 
 
-class Image(msgspec.Struct, frozen=True, kw_only=True):
-    """The response of ``GET /api/v1/images``."""
-
-    template: str
-    digest: str
-    architecture: str
-    size: int
-    env: Mapping[str, str]
-    user: str
-    cwd: str
-    entrypoint: list[str]
-    cmd: list[str]
-    stop_signal: str
+class Image(ImageConfig):
+    """An image, as Docker identifies it."""
 
     @property
     def id(self) -> str:
@@ -64,7 +51,7 @@ class Images:
         """Raises Missing, Unsupported or PullFailed."""
         name = normalize_name(name)
         try:
-            image = msgspec.convert(self._gateway.call("GET", "images", name=name), Image)
+            image = Image.from_json(self._gateway.call(lambda client: client.get_image(name)).raw)
         except NotFound as error:
             raise Missing(f"No such image: {name}. {error.message}") from error
         except AccordClientError as error:

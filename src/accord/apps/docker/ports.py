@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import socket
 import threading
@@ -58,13 +57,12 @@ class PortForwarder:
     def _relay(self, connection: socket.socket) -> None:
         # SWE-ReX gives its health check 150 ms, so a small request must take only one round trip.
         first = _receive_first(connection)
+        wait = FIRST_OUTPUT_SECONDS if 0 < len(first) < _MAX_FIRST_BYTES else 0
+        workspace, port = self._workspace, self.published.port
         process = Process(
-            self._workspace,
-            "connections",
-            port=self.published.port,
-            data=base64.b64encode(first).decode(),
-            wait=FIRST_OUTPUT_SECONDS if 0 < len(first) < _MAX_FIRST_BYTES else 0,
+            workspace, lambda client: client.connect(workspace.id, port, first, wait=wait)
         )
+
         threading.Thread(target=process.feed, args=(_receive(connection),), daemon=True).start()
         try:
             for stream, data in process.read():

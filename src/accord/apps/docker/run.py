@@ -38,7 +38,7 @@ _SHUTDOWN_POLL_SECONDS = 0.1
 def run_command(argv: Sequence[str], client: Client, token: str | None, options: Options) -> int:
     """Return the command's exit code, or EXIT_UNAVAILABLE if a container was lost."""
     workspaces = WorkspaceClient(client)
-    workspaces.call("GET", "workspaces")  # a wrong token fails here, and not in the harness's log
+    workspaces.list_all()  # a wrong token fails here, and not in the harness's log
     run_id = new_idempotency_key()
     gateway = Gateway(workspaces, run_id, SystemClock())
     with contextlib.ExitStack() as stack:

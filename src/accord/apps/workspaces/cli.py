@@ -17,9 +17,10 @@ from typer import Argument, Exit, Option, Typer
 
 from accord.cli.connection import connect
 from accord.cli.errors import EXIT_USAGE, CliError
-from accord.cli.options import Json, Token, Url, parse_duration, parse_memory, without_none
+from accord.cli.options import Json, Token, Url, parse_duration, parse_memory
 from accord.cli.output import print_fields, print_json, print_json_or_table
 from accord.client import AccordClientError
+from accord.client.workspace_model import Process
 from accord.client.workspaces import WorkspaceClient
 
 app = Typer(help="Use workspaces: long-lived containers for many commands.", no_args_is_help=True)
@@ -61,46 +62,55 @@ def create(
     Examples:
       accord workspace shell $(accord workspace create)
     """
-    fields = without_none(timeout=parse_duration(timeout), memory=memory and parse_memory(memory))
-    with _connect(url, token) as client:
-        report = functools.partial(print, file=sys.stderr)
-        print(client.create(template, report, network=network, on_timeout="pause", **fields))
+    seconds = parse_duration(timeout)
+    memory_bytes = parse_memory(memory) if memory else None
+
+    report = functools.partial(print, file=sys.stderr)
+    with _connect(url, token) as client, client.report_pulls(template, report):
+        workspace = client.create(
+            template, timeout=seconds, on_timeout="pause", memory=memory_bytes, network=network
+        )
+    print(workspace.id)
 
 
 @app.command(name="list")
 def list_workspaces(json: Json = False, url: Url = None, token: Token = None) -> None:
     """List your workspaces."""
     with _connect(url, token) as client:
-        items = client.call("GET", "workspaces")["items"]
-    rows = [(item["id"], item["state"], item["template"], item["restart_count"]) for item in items]
-    print_json_or_table(items, ("id", "state", "template", "losses"), rows, json=json)
+        items = client.list_all()
+    documents = [item.raw for item in items]
+    rows = [(item.id, item.state, item.template, item.restart_count) for item in items]
+    print_json_or_table(documents, ("id", "state", "template", "losses"), rows, json=json)
 
 
 @app.command()
 def show(workspace: WorkspaceId, json: Json = False, url: Url = None, token: Token = None) -> None:
     """Show a workspace, with its latest commands and any losses of processes or files."""
     with _connect(url, token) as client:
-        item = client.call("GET", "workspaces", workspace)
+        item = client.get(workspace)
     if json:
-        print_json(item)
+        print_json(item.raw)
         return
-    fields = [(name, item[name]) for name in ("id", "state", "template", "created", "expires")]
-    optional = {
-        "image": item["image"],
-        "progress": item["pull_progress"],
-        "refused": ", ".join(item["refused_hosts"]),
+
+    currency = "current" if item.checkpoint_current else "not current"
+    summary = {
+        "id": item.id,
+        "state": item.state,
+        "template": item.template,
+        "created": item.created,
+        "expires": item.expires,
+        "image": item.image,
+        "progress": item.pull_progress,
+        "refused": ", ".join(item.refused_hosts),
+        "users": "root only" if item.single_user else "any",
+        "checkpoint": f"{item.checkpoint or 'its template'} ({currency})",
     }
-    fields += [(name, value) for name, value in optional.items() if value]
-    fields.append(("users", "root only" if item["single_user"] else "any"))
-    currency = "current" if item["checkpoint_current"] else "not current"
-    fields.append(("checkpoint", f"{item['checkpoint'] or 'its template'} ({currency})"))
-    fields += [
-        ("loss", f"{loss['at']}  {loss['reason']} (cause: {loss['caused_by']})")
-        for loss in item["restarts"]
-    ]
-    print_fields(
-        [*fields, *(("command", f"{c['command']}  ({c['outcome']})") for c in item["commands"])]
-    )
+    fields = [(name, value) for name, value in summary.items() if value]
+    for loss in item.restarts:
+        fields.append(("loss", f"{loss.at}  {loss.reason} (cause: {loss.caused_by})"))
+    for command in item.commands:
+        fields.append(("command", f"{command.command}  ({command.outcome})"))
+    print_fields(fields)
 
 
 @app.command(name="exec", context_settings={"allow_interspersed_args": False})
@@ -124,12 +134,8 @@ def execute(
     with _connect(url, token) as client:
         text = command[0] if len(command) == 1 else shlex.join(command)
         has_stdin = not sys.stdin.isatty()
-        _attach(
-            client,
-            workspace,
-            client.start(workspace, text, stdin=has_stdin, user=user),
-            has_stdin=has_stdin,
-        )
+        process = client.start(workspace, text, stdin=has_stdin, user=user)
+        _attach(client, process, has_stdin=has_stdin)
 
 
 @app.command()
@@ -142,14 +148,14 @@ def shell(workspace: WorkspaceId, user: User = "", url: Url = None, token: Token
 
     with _connect(url, token) as client:
         env = {"TERM": os.environ.get("TERM", "xterm")}
-        size = shutil.get_terminal_size()[::-1]
+        size = _measure_terminal()
         process = client.start(
             workspace, 'exec "$(command -v bash || echo sh)" -i', terminal=size, env=env, user=user
         )
 
         def resize(*_: object) -> None:
             with contextlib.suppress(AccordClientError):  # the process has ended
-                client.send(workspace, process, terminal=shutil.get_terminal_size()[::-1])
+                client.resize(process, *_measure_terminal())
 
         signal.signal(
             signal.SIGWINCH, lambda *_: threading.Thread(target=resize, daemon=True).start()
@@ -157,22 +163,28 @@ def shell(workspace: WorkspaceId, user: User = "", url: Url = None, token: Token
         settings = termios.tcgetattr(sys.stdin)
         try:
             tty.setraw(sys.stdin, termios.TCSANOW)
-            _attach(client, workspace, process, has_stdin=True)
+            _attach(client, process, has_stdin=True)
         finally:
             termios.tcsetattr(sys.stdin, termios.TCSADRAIN, settings)
 
 
-def _attach(client: WorkspaceClient, workspace: str, process: str, *, has_stdin: bool) -> None:
+def _measure_terminal() -> tuple[int, int]:
+    """Return the rows and columns."""
+    size = shutil.get_terminal_size()
+    return size.lines, size.columns
+
+
+def _attach(client: WorkspaceClient, process: Process, *, has_stdin: bool) -> None:
     def send_input() -> None:
         try:
             while data := os.read(sys.stdin.fileno(), 128 << 10):
-                client.send(workspace, process, data)
-            client.send(workspace, process, close=True)
+                client.write(process, data)
+            client.close_input(process)
         except AccordClientError as error:
             if error.status != 422:  # 422 means that the process takes no more input
                 print(f"accord: The input was cut off. {error}", file=sys.stderr)
                 with contextlib.suppress(AccordClientError):  # the process has been lost
-                    client.send(workspace, process, signal=9)
+                    client.send_signal(process, 9)
 
     def write(stream: str, data: bytes) -> None:
         file: Any = (sys.stderr if stream == "stderr" else sys.stdout).buffer
@@ -182,23 +194,23 @@ def _attach(client: WorkspaceClient, workspace: str, process: str, *, has_stdin:
     if has_stdin:
         threading.Thread(target=send_input, daemon=True).start()
     try:
-        end = client.wait(workspace, process, write)
+        end = client.wait(process, write)
     except KeyboardInterrupt:
-        client.send(workspace, process, signal=signal.SIGINT)
+        client.send_signal(process, signal.SIGINT)
         raise
-    if end["out_of_memory"]:
+    if end.out_of_memory:
         print(
             "accord: A process was killed at the workspace's memory limit. Create one with more --memory.",
             file=sys.stderr,
         )
-    raise Exit(end["exit_code"] if end["signal"] is None else 128 + end["signal"])
+    raise Exit(end.shell_exit_code)
 
 
 @app.command()
 def pause(workspace: WorkspaceId, url: Url = None, token: Token = None) -> None:
     """End the processes and free the memory. The files are kept for 30 days."""
     with _connect(url, token) as client:
-        client.call("POST", "workspaces", workspace, "pause")
+        client.pause(workspace)
 
 
 @app.command()
@@ -207,14 +219,14 @@ def resume(
 ) -> None:
     """Resume a workspace, or give a running one a new timeout."""
     with _connect(url, token) as client:
-        client.call("POST", "workspaces", workspace, "resume", timeout=parse_duration(timeout))
+        client.resume(workspace, parse_duration(timeout))
 
 
 @app.command()
 def restore(workspace: WorkspaceId, url: Url = None, token: Token = None) -> None:
     """Restart a workspace whose sandbox was lost from its last stored files, without its processes."""
     with _connect(url, token) as client:
-        client.call("POST", "workspaces", workspace, "restore")
+        client.restore(workspace)
 
 
 @app.command()
@@ -226,7 +238,7 @@ def snapshot(
 ) -> None:
     """Store a workspace's files as a template."""
     with _connect(url, token) as client:
-        client.call("POST", "workspaces", workspace, "snapshots", name=name)
+        client.create_snapshot(workspace, name)
 
 
 @app.command()
@@ -238,4 +250,7 @@ def delete(
 ) -> None:
     """Kill a workspace and delete its files, or delete a snapshot."""
     with _connect(url, token) as client:
-        client.call("DELETE", "snapshots" if is_snapshot else "workspaces", name)
+        if is_snapshot:
+            client.delete_snapshot(name)
+        else:
+            client.delete(name)

@@ -48,11 +48,7 @@ def api(server):
 def daemon(server, api):
     with open_daemon(server.url, "--memory", "128M") as opened:
         yield opened
-    poll_until(lambda: not list_workspaces(api))
-
-
-def list_workspaces(api):
-    return api.call("GET", "workspaces")["items"]
+    poll_until(lambda: not api.list_all())
 
 
 def start_docker(daemon, *arguments):
@@ -153,17 +149,15 @@ def test_a_timeout_is_a_loss_only_after_an_outage(daemon, server):
 
 def test_a_repeated_request_starts_no_second_command(daemon, api):
     daemon.run(START)
-    path = "workspaces", list_workspaces(api)[0]["id"], "processes"
-    pids = [
-        api.call_once("POST", *path, key=key, extra_time=0, command="true")["pid"] for key in "aab"
-    ]
+    (workspace,) = api.list_all()
+    pids = [api.copy_with_key(key, 0).start(workspace.id, "true").pid for key in "aab"]
     assert pids[0] == pids[1] != pids[2]
 
 
 def test_a_start_waits_for_the_room_of_a_stopped_container_which_keeps_its_files(daemon, api):
     daemon.run(f"{START}; docker exec box sh -c 'echo kept > /f'")
     with start_docker(daemon, "run", "--rm", "test", "echo", "second") as second:
-        poll_until(lambda: len(list_workspaces(api)) == 2)
+        poll_until(lambda: len(api.list_all()) == 2)
         daemon.run("docker stop box")
         assert second.communicate()[0] == b"second\n"
     assert daemon.run("docker cp box:/f - | tar -xO") == "kept"
@@ -172,7 +166,7 @@ def test_a_start_waits_for_the_room_of_a_stopped_container_which_keeps_its_files
 def test_a_start_that_the_harness_gives_up_is_named_with_the_setting(daemon, api):
     daemon.run(START)
     with start_docker(daemon, "run", "-d", "test", "true") as second:
-        poll_until(lambda: len(list_workspaces(api)) == 2)
+        poll_until(lambda: len(api.list_all()) == 2)
         second.kill()
     poll_until(lambda: daemon.run("docker ps -q -f status=dead"))
     code, report = daemon.finish()
@@ -195,7 +189,7 @@ def test_its_workspaces_and_its_command_end_when_it_is_killed(daemon, api, numbe
     assert directory.stat().st_mode & 0o777 == 0o700
     daemon.process.send_signal(number)
     assert daemon.process.stdout.read() == ""
-    poll_until(lambda: not list_workspaces(api) and not directory.exists())
+    poll_until(lambda: not api.list_all() and not directory.exists())
 
 
 def test_a_copy_of_all_files_lands_in_its_directory(daemon, tmp_path):

@@ -47,12 +47,12 @@ def publish(registry, tag, size=0):
 
 
 def create(api, template):
-    return api.call("POST", "workspaces", template=template, memory=32 << 20)
+    return api.create(template, memory=32 << 20)
 
 
 def read_tag(api, workspace):
     output = bytearray()
-    api.wait(workspace, api.start(workspace, "cat /tag"), lambda _, data: output.extend(data))
+    api.wait(api.start(workspace, "cat /tag"), lambda _, data: output.extend(data))
     return output.decode()
 
 
@@ -61,8 +61,8 @@ def test_rollouts_share_one_lookup_and_one_pull_whose_progress_they_show(api, re
     registry.faults[layer] = [stall]
 
     def list_progress():
-        items = api.call("GET", "workspaces")["items"]
-        return [item["pull_progress"] for item in items if item["state"] == "pulling"]
+        items = api.list_all()
+        return [item.pull_progress for item in items if item.state == "pulling"]
 
     with ThreadPoolExecutor(4) as pool:
         created = pool.map(create, [api] * 4, [f"{NAME}:shared"] * 4)
@@ -70,23 +70,23 @@ def test_rollouts_share_one_lookup_and_one_pull_whose_progress_they_show(api, re
         registry.may_continue.set()
     assert progress[0].startswith(f"Pulling docker.io/{NAME}:shared: ")
     for workspace in (*created, create(api, f"{NAME}@{manifest}")):
-        assert (workspace["state"], workspace["image"]) == (
+        assert (workspace.state, workspace.image) == (
             "running",
             f"docker.io/{NAME}@{manifest}",
         )
-        assert read_tag(api, workspace["id"]) == "shared"
+        assert read_tag(api, workspace.id) == "shared"
     assert (len(registry.downloads["shared"]), len(registry.downloads[layer])) == (1, 1)
 
 
 def test_a_workspace_keeps_its_digest_and_says_when_the_registry_has_lost_it(api, registry):
     manifest, layer = publish(registry, "old", 5 << 20)
-    workspace = create(api, f"{NAME}:old")["id"]
-    api.call("POST", "workspaces", workspace, "pause")
+    workspace = create(api, f"{NAME}:old").id
+    api.pause(workspace)
     publish(registry, "evicting", 5 << 20)
-    api.call("DELETE", "workspaces", create(api, f"{NAME}:evicting")["id"])
+    api.delete(create(api, f"{NAME}:evicting").id)
     registry.files["old"] = registry.files["evicting"]
     lost = registry.files.pop(layer)
-    api.call("POST", "workspaces", workspace, "resume")
+    api.resume(workspace)
     with pytest.raises(AccordClientError, match=f"no longer has the image .*@{manifest}"):
         read_tag(api, workspace)
     registry.files[layer] = lost

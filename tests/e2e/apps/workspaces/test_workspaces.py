@@ -12,6 +12,7 @@ import pytest
 from playwright.sync_api import expect
 
 from accord.client import AccordClientError, Client, NotFound, Unavailable
+from accord.client.workspace_model import End, Process, WorkspaceLost
 from accord.client.workspaces import WorkspaceClient
 from tests.support.browser import open_page
 from tests.support.command_line import accord
@@ -89,17 +90,17 @@ class Workspace:
     def __init__(self, api: WorkspaceClient, workspace_id: str) -> None:
         self.api, self.id = api, workspace_id
 
-    def call(self, method: str, *parts: str, **fields: Any) -> Any:
-        return self.api.call(method, "workspaces", self.id, *parts, **fields)
+    def fork(self) -> Workspace:
+        return Workspace(self.api, self.api.fork(self.id).id)
 
-    def wait(self, process: str) -> tuple[str, Any]:
+    def wait(self, process: Process) -> tuple[str, End]:
         output = bytearray()
-        end = self.api.wait(self.id, process, lambda _, data: output.extend(data))
+        end = self.api.wait(process, lambda _, data: output.extend(data))
         return output.decode(), end
 
     def run(self, command: str) -> str:
         output, end = self.wait(self.api.start(self.id, command))
-        assert end["exit_code"] == 0, output
+        assert end.exit_code == 0, output
         return output
 
 
@@ -108,13 +109,11 @@ def create(client: Client) -> Iterator[Any]:
     api = WorkspaceClient(client)
 
     def create_workspace(**fields: Any) -> Workspace:
-        return Workspace(
-            api, api.call("POST", "workspaces", **{"memory": 64 << 20, **fields})["id"]
-        )
+        return Workspace(api, api.create(**{"memory": 64 << 20, **fields}).id)
 
     yield create_workspace
-    for item in api.call("GET", "workspaces")["items"]:
-        api.call("DELETE", "workspaces", item["id"])
+    for item in api.list_all():
+        api.delete(item.id)
 
 
 def test_after_the_loss_of_its_executor_a_workspace_continues_exactly_or_fails(
@@ -124,23 +123,23 @@ def test_after_the_loss_of_its_executor_a_workspace_continues_exactly_or_fails(
     unsaved = create()
     for workspace in (saved, unsaved):
         workspace.run("echo stored > log")
-        workspace.call("POST", "snapshots", name="checkpoint")
+        workspace.api.create_snapshot(workspace.id, "checkpoint")
     process = unsaved.api.start(unsaved.id, "echo later >> log; sleep 600")
     server.kill("executor")
     assert saved.run("cat log") == "stored\n"
     with pytest.raises(Unavailable, match="Its executor was lost"):
         unsaved.wait(process)
-    for action, fields in {
-        "processes": {"command": "true"},
-        "pause": {},
-        "resume": {},
-        "fork": {},
-        "snapshots": {"name": "a"},
-    }.items():
-        with pytest.raises(Unavailable, match="workspace restore") as raised:
-            unsaved.call("POST", action, **fields)
-        assert raised.value.document["lost"]
-        assert raised.value.document["caused_by"] == "infrastructure"
+    api = unsaved.api
+    for call, *arguments in (
+        (api.start, "true"),
+        (api.pause,),
+        (api.resume,),
+        (api.fork,),
+        (api.create_snapshot, "a"),
+    ):
+        with pytest.raises(WorkspaceLost, match="workspace restore") as raised:
+            call(unsaved.id, *arguments)
+        assert raised.value.caused_by == "infrastructure"
     for page in open_page(browser, server):
         page.goto(f"/workspaces/{unsaved.id}")
         page.get_by_role("button", name="Restore the checkpoint").click()
@@ -151,7 +150,7 @@ def test_after_the_loss_of_its_executor_a_workspace_continues_exactly_or_fails(
 
 def assert_shared_snapshot_is_exact(original: Workspace, create: Any) -> None:
     original.run("dd if=/dev/zero of=/large bs=1M count=17 && echo 10.0.0.1 own >> /etc/hosts")
-    original.call("POST", "snapshots", name="large")
+    original.api.create_snapshot(original.id, "large")
     copy = create(template="large")
     # overlayfs reports one link for a directory that is in several layers.
     list_tree = f"({LIST_TREE}) | sed -E 's/(directory [0-9]+) [0-9]+/\\1/'"
@@ -159,8 +158,8 @@ def assert_shared_snapshot_is_exact(original: Workspace, create: Any) -> None:
     # This exceeds the disk limit unless the snapshot is shared.
     copy.run("cp /large /copy && rm -r /data/locked && echo again >> /data/edited")
     tree = copy.run(list_tree)
-    copy.call("POST", "pause")
-    copy.call("POST", "resume")
+    copy.api.pause(copy.id)
+    copy.api.resume(copy.id)
     assert copy.run(f"cmp /large /copy && grep -q own /etc/hosts && {list_tree}") == tree
 
 
@@ -189,16 +188,16 @@ def test_every_kind_of_change_to_an_image_survives_pauses_and_forks(server, crea
     for change in changes:
         workspace.run(f"set -e; cd /data; {change}")
         tree = workspace.run(LIST_TREE)
-        assert workspace.call("POST", "pause")["state"] == "paused"
-        workspace.call("POST", "resume")
+        assert workspace.api.pause(workspace.id).state == "paused"
+        workspace.api.resume(workspace.id)
         assert workspace.run(LIST_TREE) == tree
     tree = workspace.run(LIST_TREE)
-    fork = Workspace(workspace.api, workspace.call("POST", "fork")["id"])
-    workspace.call("POST", "snapshots", name="changed")
+    fork = workspace.fork()
+    workspace.api.create_snapshot(workspace.id, "changed")
     assert_shared_snapshot_is_exact(workspace, create)
     workspace.run("rm -r /data")
     assert fork.run(LIST_TREE) == create(template="changed").run(LIST_TREE) == tree
-    assert workspace.call("GET")["restart_count"] == 0
+    assert workspace.api.get(workspace.id).restart_count == 0
 
 
 @pytest.mark.requires("root")  # for a freezer
@@ -209,7 +208,7 @@ def test_a_fork_has_all_files_while_a_process_moves_them(create, seconds):
     workspace.api.start(workspace.id, f"python3 -c '{MOVE_FOREVER}' {seconds}")
     workspace.run("until [ -e moving ]; do :; done")
     for _ in range(4):
-        fork = Workspace(workspace.api, workspace.call("POST", "fork")["id"])
+        fork = workspace.fork()
         assert fork.run("find -name moved | wc -l") == "1\n"
 
 
@@ -246,28 +245,28 @@ os.mkfifo('/dev/shm/go'); threading.Thread(target=write).start(); end(0)
 """
     workspace.api.start(workspace.id, f'python3 -c "{script}"')
     workspace.run("until [ -e /dev/shm/go ]; do :; done")
-    workspace.call("POST", "snapshots", name="earlier")
+    workspace.api.create_snapshot(workspace.id, "earlier")
     workspace.run("echo > /dev/shm/go; until [ -e /dev/shm/done ]; do :; done")
-    fork = Workspace(workspace.api, workspace.call("POST", "fork")["id"])
+    fork = workspace.fork()
     assert fork.run("cat [fg]") == "new"
 
 
 def test_a_command_that_cannot_exist_is_refused_instead_of_given_an_exit_code(create):
     workspace = create()
     with pytest.raises(AccordClientError, match="NUL"):
-        workspace.call("POST", "processes", command="echo \0")
+        workspace.api.start(workspace.id, "echo \0")
     with pytest.raises(AccordClientError, match="without '='"):
-        workspace.call("POST", "processes", command="true", env={"A=B": "c"})
+        workspace.api.start(workspace.id, "true", env={"A=B": "c"})
 
 
 def test_limits_bound_a_workspace(create):
     workspace = create()
     _, end = workspace.wait(workspace.api.start(workspace.id, "sleep 600", timeout=0.1))
-    assert end["timed_out"]
+    assert end.timed_out
     hog = "python3 -c 'import time; data = b\"x\" * (200 << 20); time.sleep(600)'"
     _, end = workspace.wait(workspace.api.start(workspace.id, hog))
-    assert (end["signal"], end["out_of_memory"]) == (9, True)
-    workspace.call("POST", "resume", timeout=0)
+    assert (end.signal, end.out_of_memory) == (9, True)
+    workspace.api.resume(workspace.id, timeout=0)
     with pytest.raises(NotFound):
         workspace.run("true")
     with pytest.raises(AccordClientError, match="Ask for less"):
@@ -277,12 +276,12 @@ def test_limits_bound_a_workspace(create):
 @pytest.mark.requires("root")
 def test_a_workspace_that_gets_its_own_sandbox_killed_is_named_as_the_cause(create):
     workspace = create()
-    with pytest.raises(Unavailable, match=r"memory limit\. \[caused_by=workspace\]") as raised:
+    with pytest.raises(WorkspaceLost, match=r"memory limit\. \[caused_by=workspace\]") as raised:
         workspace.run(
             f"echo 0 > /proc/$$/oom_score_adj; while :; do python3 -c '{FILL_SHARED_MEMORY}'; done"
         )
-    assert raised.value.document["caused_by"] == "workspace"
-    assert workspace.call("GET")["restarts"][0]["caused_by"] == "workspace"
+    assert raised.value.caused_by == "workspace"
+    assert workspace.api.get(workspace.id).restarts[0].caused_by == "workspace"
 
 
 @pytest.mark.requires("loop devices", "mkfs.ext4")
@@ -303,8 +302,8 @@ def test_a_workspace_with_a_full_disk_goes_on_and_has_room_for_its_tests(client,
     url = f"/api/v1/workspaces/{workspace.id}/files?path=test.sh"
     client._http.request("PUT", url, content=b"echo 0 > reward" + b"\n" * 100_000, idempotent=True)
     workspace.run(f"sh test.sh && {fill}")
-    workspace.call("POST", "pause")
-    workspace.call("POST", "resume")
+    workspace.api.pause(workspace.id)
+    workspace.api.resume(workspace.id)
     assert workspace.run("rm -f large && head -c 15M /dev/zero > new && cat reward") == "0\n"
 
 
@@ -322,7 +321,7 @@ def test_only_allowed_hosts_are_reached_and_only_on_request(client, create, mirr
     assert workspace.run(fetch) == "a package\n"
     output, end = workspace.wait(workspace.api.start(workspace.id, get("example.org")))
     assert output.startswith("unreachable\nAccord: a connection was refused. example.org is not")
-    assert end["refused_hosts"] == workspace.call("GET")["refused_hosts"] == ["example.org"]
+    assert end.refused_hosts == workspace.api.get(workspace.id).refused_hosts == ["example.org"]
     task = client.run(execute=get("example.org"), network=True)
     assert (task.stdout, "example.org is not allowed" in task.stderr) == ("unreachable\n", True)
 

@@ -45,23 +45,23 @@ def api(server, monkeypatch):
     with Client(server.url) as client:
         workspaces = WorkspaceClient(client)
         yield workspaces
-        for item in workspaces.call("GET", "workspaces")["items"]:
-            workspaces.call("DELETE", "workspaces", item["id"])
+        for item in workspaces.list_all():
+            workspaces.delete(item.id)
 
 
 def create(api):
-    return api.call("POST", "workspaces", memory=64 * MIB)["id"]
+    return api.create(memory=64 * MIB).id
 
 
-def wait(api, workspace, process):
+def wait(api, process):
     output = bytearray()
-    end = api.wait(workspace, process, lambda _, data: output.extend(data))
-    assert end["exit_code"] == 0, output
+    end = api.wait(process, lambda _, data: output.extend(data))
+    assert end.exit_code == 0, output
     return output.decode()
 
 
 def run(api, workspace, command):
-    return wait(api, workspace, api.start(workspace, command))
+    return wait(api, api.start(workspace, command))
 
 
 def stop_executor(server, number=signal.SIGTERM):
@@ -80,7 +80,7 @@ def test_running_commands_return_their_results_and_the_workspaces_continue(serve
     streamed = box.commands.run(command, background=True)
     with ThreadPoolExecutor() as pool:
         stopping = pool.submit(stop_executor, server)
-        assert wait(api, native, process) == streamed.wait().stdout == "done\n"
+        assert wait(api, process) == streamed.wait().stdout == "done\n"
         assert stopping.result() < DRAIN_SECONDS
     assert run(api, native, "cat log") == run(api, background, "cat log") == "done\n"
     assert box.files.read("log") == "done\n"
@@ -136,10 +136,10 @@ def test_a_command_that_outlasts_the_stop_fails_with_that_reason(server, api, nu
     has_waited = stop_executor(server, number) >= DRAIN_SECONDS
     assert has_waited == (number == signal.SIGTERM)
     with pytest.raises(Unavailable, match="executor was shut down"):
-        wait(api, workspace, process)
+        wait(api, process)
     with pytest.raises(SandboxException, match="executor was shut down"):
         streamed.wait()
-    api.call("POST", "workspaces", workspace, "restore")
+    api.restore(workspace)
     assert run(api, workspace, "cat log") == "kept\n"
 
 
@@ -148,8 +148,8 @@ def test_a_drained_executor_gives_a_workspace_up_after_its_command(server, api):
     process = api.start(workspace, "read line; echo $line > log", stdin=True)
     name = server.get("/api/v1/executors")[1]["items"][0]["name"]
     assert accord(server, "executor", "drain", name).returncode == 0
-    api.send(workspace, process, b"kept\n")
-    wait(api, workspace, process)
-    poll_until(lambda: not api.call("GET", "workspaces", workspace)["executor"], 60)
+    api.write(process, b"kept\n")
+    wait(api, process)
+    poll_until(lambda: not api.get(workspace).executor, 60)
     assert accord(server, "executor", "release", name).returncode == 0
     assert run(api, workspace, "cat log") == "kept\n"

@@ -17,11 +17,11 @@ def test_a_refused_checkpoint_is_not_uploaded(tmp_path):
         with Client(server.url) as client:
             digest = client.upload(io.BytesIO(bytes(5 << 20)))["sha256"]
             api = WorkspaceClient(client)
-            workspace = api.call("POST", "workspaces", memory=64 << 20)["id"]
+            workspace = api.create(memory=64 << 20).id
             process = api.start(workspace, "head -c 8000000 /dev/urandom > file")
-            api.wait(workspace, process, lambda *_: None)
+            api.wait(process, lambda *_: None)
             with pytest.raises(StorageFull):
-                api.call("POST", "workspaces", workspace, "pause")
+                api.pause(workspace)
             assert {path.stem for path in server.data.glob("store/blobs/*/*/*")} == {digest}
     finally:
         server.stop()

@@ -44,7 +44,7 @@ def start_workspace(server, api, directory, image_mib):
     image = build_image(directory, [entry("large", b"x" * image_mib * MIB)])
     name = f"image{image_mib}"
     assert accord(server, "env", "create", name, "--image", image).returncode == 0
-    return api.call("POST", "workspaces", template=name, memory=64 * MIB)["id"]
+    return api.create(name, memory=64 * MIB).id
 
 
 def test_a_user_has_only_a_share_of_the_space_for_images(server, client, tmp_path):
@@ -54,7 +54,7 @@ def test_a_user_has_only_a_share_of_the_space_for_images(server, client, tmp_pat
 
 def test_an_unused_image_is_deleted_before_any_workspace_is_ended(server, client, tmp_path):
     api = WorkspaceClient(client)
-    api.call("DELETE", "workspaces", start_workspace(server, api, tmp_path, 30))
+    api.delete(start_workspace(server, api, tmp_path, 30))
     # Images must leave 80 MiB of this disk free, and workspaces 60 MiB.
     with tempfile.TemporaryFile(dir=server.data) as filler:
         os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(server.data).free - 70 * MIB)
@@ -70,15 +70,13 @@ def test_where_writes_cannot_be_limited_a_full_workspace_has_caused_its_loss(tmp
     try:
         with Client(running.url) as client:
             api = WorkspaceClient(client)
-            workspace = api.call("POST", "workspaces")["id"]
+            workspace = api.create().id
             process = api.start(workspace, "head -c 30M /dev/zero > large; sleep 600")
             with pytest.raises(Unavailable, match="exceeded the limit of 20") as raised:
-                api.wait(workspace, process, print)
+                api.wait(process, print)
             assert raised.value.document["caused_by"] == "workspace"
-            api.call("POST", "workspaces", workspace, "restore")
-            assert (
-                api.wait(workspace, api.start(workspace, "[ -e large ]"), print)["exit_code"] == 1
-            )
+            api.restore(workspace)
+            assert api.wait(api.start(workspace, "[ -e large ]"), print).exit_code == 1
     finally:
         running.stop()
 
@@ -93,8 +91,8 @@ def run_in_new_image(server, client, directory, name, files):
 
 def test_a_tasks_image_takes_no_space_that_a_workspace_needs(server, client, tmp_path):
     api = WorkspaceClient(client)
-    workspace = api.call("POST", "workspaces", memory=64 * MIB)["id"]
-    api.wait(workspace, api.start(workspace, "head -c 2M /dev/zero > file"), print)
+    workspace = api.create(memory=64 * MIB).id
+    api.wait(api.start(workspace, "head -c 2M /dev/zero > file"), print)
 
     # This would leave 40 MiB: enough beside tasks, but not beside a workspace.
     size = shutil.disk_usage(server.data).free - 40 * MIB
@@ -102,8 +100,8 @@ def test_a_tasks_image_takes_no_space_that_a_workspace_needs(server, client, tmp
         run_in_new_image(server, client, tmp_path, "large", [entry("a", bytes(size))]) == "no_space"
     )
 
-    assert api.call("GET", "workspaces", workspace)["restarts"] == []
-    api.call("DELETE", "workspaces", workspace)
+    assert api.get(workspace).restarts == []
+    api.delete(workspace)
 
 
 def test_a_tasks_image_has_only_its_users_share_of_the_inodes(server, client, tmp_path):

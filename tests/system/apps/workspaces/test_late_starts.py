@@ -64,11 +64,11 @@ def evicted(api, registry):
         layer = make_tar([BASH, entry("data", os.urandom(24 << 20))])
         tag = digest_of(layer)[-8:]
         registry.publish(tag, make_tar(busybox_layer()), layer)
-        return api.call("POST", "workspaces", template=f"a/b:{tag}", memory=64 << 20)["id"], layer
+        return api.create(f"a/b:{tag}", memory=64 << 20).id, layer
 
     workspace, layer = create()
-    api.call("POST", "workspaces", workspace, "pause")
-    api.call("DELETE", "workspaces", create()[0])  # the cache has room for only one
+    api.pause(workspace)
+    api.delete(create()[0])  # the cache has room for only one
     registry.may_continue.clear()
     registry.faults[digest_of(layer)] = [stall]
 

@@ -159,18 +159,16 @@ def _build_image(
         directory="/autograder/source",
         script=_BUILD_SCRIPT,
     )
-    if build["error"]:
-        _, has_script_failed, output = build["error"].partition(_BUILD_SCRIPT)
+    if build.error:
+        _, has_script_failed, output = build.error.partition(_BUILD_SCRIPT)
         if not has_script_failed:
-            raise Invalid(f"The autograder's image could not be built. {build['error']}")
+            raise Invalid(f"The autograder's image could not be built. {build.error}")
         raise Invalid(
             "setup.sh failed. If it could not download something, ask an administrator to add that host "
             f"to sandbox.allowed_hosts. Its output ends with:{output}"
         )
-    environment = f"autograder-{build['id'][:12]}"
-    workspaces.call(
-        "POST", "snapshots", snapshot, "builds", build["id"], "environment", name=environment
-    )
+    environment = f"autograder-{build.id[:12]}"
+    workspaces.save_build(snapshot, build, environment)
     return environment
 
 

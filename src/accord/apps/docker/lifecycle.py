@@ -1,0 +1,113 @@
+"""A container's states, and the rules by which its own command behaves like Docker's pid 1."""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Collection, Sequence
+
+import msgspec
+
+from accord.apps.docker.config import parse_signal
+from accord.client.workspace_model import End
+
+SIGKILL = parse_signal("KILL")
+KILLED_EXIT_CODE = End(signal=SIGKILL).shell_exit_code
+DAEMON_ERROR_EXIT_CODE = 125
+"""What ``docker run`` exits with if the daemon fails."""
+_CRASH_SIGNALS = frozenset(map(parse_signal, ("ILL", "TRAP", "ABRT", "BUS", "FPE", "SEGV", "SYS")))
+_IDLE_COMMAND_PATTERN = re.compile(r"(\S*sh -\w*c )?(\S*/)?(sleep \S+|tail -[fF] /dev/null)")
+
+
+class Status(enum.StrEnum):
+    """A container's state, as Docker names it."""
+
+    CREATED = "created"
+    RUNNING = "running"
+    EXITED = "exited"
+    DEAD = "dead"
+
+
+class State(enum.Enum):
+    """Where a container is in its life."""
+
+    STOPPED = enum.auto()
+    """Its command has not started, or has ended."""
+    STARTING = enum.auto()
+    """It waits for room, for its image, or for the start of its command."""
+    RUNNING = enum.auto()
+    STOPPING = enum.auto()
+    """Its command runs, but ``docker stop`` has been called."""
+    LOST = enum.auto()
+    REMOVED = enum.auto()
+
+    @property
+    def is_running(self) -> bool:
+        return self in (State.RUNNING, State.STOPPING)
+
+    @property
+    def is_active(self) -> bool:
+        """Whether its command runs, or is about to."""
+        return self.is_running or self is State.STARTING
+
+    @property
+    def is_final(self) -> bool:
+        """Whether its command can never run again."""
+        return self in (State.LOST, State.REMOVED)
+
+    def advance(self, wanted: State) -> State:
+        """Return ``wanted`` if it can follow this state, or else this state.
+
+        Threads race to change a container's state. So a late one must not revive it.
+        """
+        return wanted if wanted in _NEXT_STATES[self] else self
+
+    def describe(self, *, has_started: bool) -> Status:
+        if self is State.LOST:
+            return Status.DEAD
+        if self.is_running:
+            return Status.RUNNING
+        return Status.EXITED if has_started else Status.CREATED
+
+
+_NEXT_STATES = {
+    State.STOPPED: {State.STARTING, State.LOST, State.REMOVED},
+    State.STARTING: {State.RUNNING, State.STOPPED, State.LOST, State.REMOVED},
+    State.RUNNING: {State.STOPPING, State.STOPPED, State.LOST, State.REMOVED},
+    State.STOPPING: {State.STOPPED, State.LOST, State.REMOVED},
+    State.LOST: {State.REMOVED},
+    State.REMOVED: set(),
+}
+
+
+def is_idle_command(argv: Sequence[str]) -> bool:
+    """Return whether a command only keeps its container alive."""
+    return bool(_IDLE_COMMAND_PATTERN.fullmatch(" ".join(argv)))
+
+
+class Ending(msgspec.Struct, frozen=True, kw_only=True):
+    """How a container's own command has ended. In Docker it is pid 1, unless the container ``has_init``."""
+
+    end: End
+    has_init: bool = False
+    is_idle: bool = False
+    is_stopping: bool = False
+    sent_signals: Collection[int] = ()
+    """The signals that the harness has sent to it."""
+
+    def would_survive_in_docker(self) -> bool:
+        """Return whether it has ended by a signal that Linux does not deliver to pid 1."""
+        signal = self.end.signal
+        if not signal or self.has_init or self.is_stopping or SIGKILL in self.sent_signals:
+            return False
+        if self.is_idle:
+            return True
+        if signal == SIGKILL and self.end.out_of_memory:
+            return False
+        return signal not in _CRASH_SIGNALS and signal not in self.sent_signals
+
+    def choose_exit_code(self) -> int:
+        # Docker's pid 1 ignores a stop signal that it does not handle, and is killed later.
+        if self.is_stopping and self.end.signal and not self.has_init:
+            return KILLED_EXIT_CODE
+        return self.end.shell_exit_code

@@ -1,0 +1,80 @@
+"""A container's states, and how the end of its own command is judged."""
+
+import pytest
+
+from accord.apps.docker.lifecycle import Ending, State, Status
+from accord.client.workspace_model import End
+
+KILLED = End(signal=9)
+TERMINATED = End(signal=15)
+
+
+@pytest.mark.parametrize(
+    ("ending", "exit_code"),
+    [
+        (Ending(end=End(exit_code=0)), 0),
+        (Ending(end=End(exit_code=3)), 3),
+        (Ending(end=End(signal=11)), 139),
+        (Ending(end=End(exit_code=4), is_stopping=True), 4),
+        (Ending(end=TERMINATED, is_stopping=True), 137),
+        (Ending(end=TERMINATED, is_stopping=True, has_init=True), 143),
+    ],
+)
+def test_the_exit_code_is_dockers(ending, exit_code):
+    assert ending.choose_exit_code() == exit_code
+
+
+@pytest.mark.parametrize(
+    "ending",
+    [
+        Ending(end=KILLED),
+        Ending(end=TERMINATED, sent_signals={10}),
+        Ending(end=TERMINATED, is_idle=True, sent_signals={15}),
+        Ending(end=End(signal=9, out_of_memory=True), is_idle=True),
+    ],
+)
+def test_pid_1_survives_what_its_container_sends(ending):
+    assert ending.would_survive_in_docker()
+
+
+@pytest.mark.parametrize(
+    "ending",
+    [
+        Ending(end=End(exit_code=0), is_idle=True),
+        Ending(end=End(signal=11)),
+        Ending(end=End(signal=9, out_of_memory=True)),
+        Ending(end=KILLED, has_init=True),
+        Ending(end=KILLED, is_idle=True, sent_signals={9}),
+        Ending(end=TERMINATED, sent_signals={15}),
+        Ending(end=TERMINATED, is_idle=True, is_stopping=True),
+    ],
+)
+def test_pid_1_ends_by_exiting_crashing_or_being_stopped(ending):
+    assert not ending.would_survive_in_docker()
+
+
+def test_a_container_can_run_again_after_a_stop():
+    state = State.STOPPED
+    for wanted in (State.STARTING, State.RUNNING, State.STOPPING, State.STOPPED, State.STARTING):
+        state = state.advance(wanted)
+        assert state is wanted
+
+
+def test_a_late_thread_revives_no_container():
+    assert {State.LOST.advance(wanted) for wanted in State} == {State.LOST, State.REMOVED}
+    assert {State.REMOVED.advance(wanted) for wanted in State} == {State.REMOVED}
+    assert State.STOPPED.advance(State.STOPPING) is State.STOPPED
+
+
+@pytest.mark.parametrize(
+    ("state", "has_started", "status"),
+    [
+        (State.STOPPED, False, Status.CREATED),
+        (State.STARTING, False, Status.CREATED),
+        (State.STOPPING, True, Status.RUNNING),
+        (State.STOPPED, True, Status.EXITED),
+        (State.LOST, True, Status.DEAD),
+    ],
+)
+def test_a_state_has_dockers_name(state, has_started, status):
+    assert state.describe(has_started=has_started) is status
