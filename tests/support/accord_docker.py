@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 from tests.support.running_server import clean_env
 
@@ -36,10 +38,14 @@ class Daemon:
         self.read_warning = process.stderr.readline
         self.host = process.stdout.readline().strip()
         assert self.host, process.stderr.read()
+        self._records_path = Path(process.stdout.readline().strip())
         self.env = clean_env(DOCKER_HOST=self.host)
 
     def run(self, script: str) -> str:
         return run_script(script, self.env)
+
+    def read_records(self) -> list[dict[str, Any]]:
+        return [json.loads(line) for line in self._records_path.read_text().splitlines()]
 
     def finish(self) -> tuple[int, str]:
         """Return its exit code and its standard error."""
@@ -51,7 +57,7 @@ class Daemon:
 def open_daemon(url: str, *options: str) -> Iterator[Daemon]:
     argv = [sys.executable, "-m", "accord", "docker", "--url", url, *options]
     with subprocess.Popen(
-        [*argv, "--", "sh", "-c", 'echo "$DOCKER_HOST"; exec cat'],
+        [*argv, "--", "sh", "-c", "printenv DOCKER_HOST ACCORD_DOCKER_RECORDS; exec cat"],
         env=clean_env(),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,

@@ -19,7 +19,14 @@ import msgspec
 
 from accord.apps.docker.errors import BadRequest, DaemonError, Missing, UnsafeArchive, Unsupported
 from accord.apps.docker.untrusted_tar import is_normal_path, rewrite_archive
-from accord.apps.docker.workspace import FIRST_OUTPUT_SECONDS, MAX_INPUT_BYTES, Process, Workspace
+from accord.apps.docker.workspace import (
+    FIRST_OUTPUT_SECONDS,
+    MAX_INPUT_BYTES,
+    Loss,
+    Process,
+    Workspace,
+)
+from accord.sandbox.guest.container.faults import MACHINE_ERRNOS
 
 _MAX_LINE_BYTES = 64 << 10
 _OPENERS_BY_MAGIC: Mapping[bytes, Callable[[IO[bytes]], Any]] = {
@@ -74,7 +81,7 @@ def read_archive(
             workspace.id, path, has_content=has_content, wait=FIRST_OUTPUT_SECONDS
         ),
     )
-    chunks = _read_output(process)
+    chunks = _read_output(workspace, process)
     try:
         head = bytearray()
         for chunk in chunks:
@@ -139,10 +146,10 @@ def write_archive(
     except (OSError, EOFError, lzma.LZMAError, zlib.error) as error:
         process.abandon()
         raise BadRequest(f"The archive is damaged: {error}") from error
-    list(_read_output(process))
+    list(_read_output(workspace, process))
 
 
-def _read_output(process: Process) -> Iterator[bytes]:
+def _read_output(workspace: Workspace, process: Process) -> Iterator[bytes]:
     message = b""
     for stream, data in process.read():
         if stream == "stdout":
@@ -152,4 +159,6 @@ def _read_output(process: Process) -> Iterator[bytes]:
 
     if exit_code := process.end.shell_exit_code:
         text = message.decode(errors="replace") or f"The copy ended with exit code {exit_code}."
+        if exit_code in MACHINE_ERRNOS:
+            raise workspace.lose(Loss(f"Its executor has failed during a copy: {text}"))
         raise _ERRORS_BY_ERRNO.get(exit_code, DaemonError)(text)

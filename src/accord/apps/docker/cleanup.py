@@ -19,10 +19,10 @@ from accord.system.clock import SystemClock
 
 @contextlib.contextmanager
 def clean_up_if_killed(
-    url: str, token: str | None, run_id: str, directory: Path, command_pid: int
+    url: str, token: str | None, run_id: str, directory: Path, command_pid: int | None
 ) -> Iterator[None]:
     """Run this module unless the block ends normally. Until then, only a shell waits on a pipe."""
-    argv = [sys.executable, "-P", "-m", __name__, run_id, str(directory), str(command_pid)]
+    argv = [sys.executable, "-P", "-m", __name__, run_id, str(directory), str(command_pid or "")]
     with subprocess.Popen(
         ["/bin/sh", "-c", 'read -r line || exec "$@"', "sh", *argv],
         stdin=subprocess.PIPE,
@@ -37,8 +37,10 @@ def clean_up_if_killed(
 
 def _clean_up(run_id: str, directory: str, command_pid: str) -> None:
     # Without its daemon, a harness would record a failure for each remaining instance.
-    with contextlib.suppress(ProcessLookupError):
-        os.kill(int(command_pid), signal.SIGTERM)
+    if command_pid:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(int(command_pid), signal.SIGTERM)
+
     shutil.rmtree(directory, ignore_errors=True)
     with Client() as client:
         Gateway(WorkspaceClient(client), run_id, SystemClock()).delete_all_workspaces()

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import Annotated
 
 from typer import Argument, Exit, Option
 
 from accord.apps.docker.config import Options
 from accord.cli.connection import connect
-from accord.cli.errors import CliError
+from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Token, Url, parse_memory
 
 
 def docker(
-    command: Annotated[list[str], Argument(help="A program that uses Docker, and its arguments.")],
+    command: Annotated[
+        list[str] | None, Argument(help="A program that uses Docker, and its arguments.")
+    ] = None,
     memory: Annotated[
         str,
         Option(
@@ -28,20 +31,50 @@ def docker(
             help="Run containers without the capabilities that they add. Tests that need those fail.",
         ),
     ] = False,
+    records: Annotated[
+        Path | None,
+        Option(
+            metavar="FILE",
+            help="Append each loss, refusal and delay to this file, as a line of JSON. Default: beside "
+            "the socket.",
+        ),
+    ] = None,
+    fail_fast: Annotated[
+        bool,
+        Option(
+            "--fail-fast",
+            help="End at the first loss or refusal that the container's own programs did not cause.",
+        ),
+    ] = False,
+    socket: Annotated[
+        Path | None,
+        Option(metavar="PATH", help="Listen here. Without a program, do so until stopped."),
+    ] = None,
     url: Url = None,
     token: Token = None,
 ) -> None:
     """Run a program whose Docker containers are your workspaces.
 
-    It exits with the program's code, or with 69 if a container was lost.
+    It exits with the program's code. A loss turns that into 69, and so does a refusal if it is 0.
 
     Examples:
       accord docker -- docker run --rm debian:12 echo hello
+
+      accord docker --socket ~/docker.sock
     """
     if os.name != "posix":
         raise CliError("accord docker needs Unix sockets. On Windows, run it in WSL.")
-    from accord.apps.docker.run import run_command  # POSIX only
+    if not command and not socket:
+        raise CliError("Name a program to run after --, or a --socket to serve.", EXIT_USAGE)
+    from accord.apps.docker.run import run_daemon  # POSIX only
 
-    options = Options(default_memory_bytes=parse_memory(memory), ignores_cap_add=ignore_cap_add)
+    options = Options(
+        default_memory_bytes=parse_memory(memory),
+        ignores_cap_add=ignore_cap_add,
+        fails_fast=fail_fast,
+        socket_path=socket,
+        records_path=records,
+    )
+    token = token or os.environ.get("ACCORD_TOKEN")
     with connect(url, token) as client:
-        raise Exit(run_command(command, client, token or os.environ.get("ACCORD_TOKEN"), options))
+        raise Exit(run_daemon(command or (), client, token, options))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -69,7 +70,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     """The options of ``accord docker``."""
 
     default_memory_bytes: int
-    ignores_cap_add: bool
+    ignores_cap_add: bool = False
+    fails_fast: bool = False
+    socket_path: Path | None = None
+    records_path: Path | None = None
 
 
 class _Section(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):

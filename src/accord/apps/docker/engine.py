@@ -1,4 +1,4 @@
-"""The images, containers and execs of one run, and the report at its end."""
+"""The images, containers and execs of one run."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from accord.apps.docker.container import Container, EngineParts
 from accord.apps.docker.errors import BadRequest, Conflict, DaemonError, Missing
 from accord.apps.docker.execs import Exec
 from accord.apps.docker.gateway import MAX_CONCURRENT_DELETES, Gateway
-from accord.apps.docker.images import Image, Images, PullFailed
+from accord.apps.docker.images import Images
+from accord.apps.docker.records import Recorder
 from accord.system.clock import BackgroundLoop
 
 _NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
@@ -32,14 +33,21 @@ class Engine:
     """
 
     def __init__(
-        self, gateway: Gateway, options: Options, directory: Path, report: Callable[[str], None]
+        self,
+        gateway: Gateway,
+        options: Options,
+        directory: Path,
+        recorder: Recorder,
+        report: Callable[[str], None],
     ) -> None:
         self.images = Images(gateway)
         self.clock = gateway.clock
+        self.recorder = recorder
         self._parts = EngineParts(
             gateway=gateway,
             options=options,
             directory=directory,
+            recorder=recorder,
             warn=self.warn,
             on_removed=self._forget,
         )
@@ -50,9 +58,6 @@ class Engine:
         self._removed_execs: LRUCache[str, Exec] = LRUCache(_REMOVED_EXECS_KEPT)
         """A client asks for an exec's exit code even after its container has been removed."""
         self._warnings: set[str] = set()
-        self._pull_errors: dict[str, str] = {}
-        self._loss_lines: list[str] = []
-        self._refusal_lines: list[str] = []
         self._is_closed = False
         self._maintenance_pool = ThreadPoolExecutor(_MAX_MAINTENANCE_THREADS)
         self._maintenance: dict[Container, Future[None]] = {}
@@ -66,19 +71,6 @@ class Engine:
                 self._warnings.add(message)
                 self._report(message)
 
-    def record_failure(self, message: str) -> None:
-        """Report a failed request at the end, like a loss."""
-        self._loss_lines.append(message)
-
-    def pull_image(self, name: str, platform: str) -> Image:
-        try:
-            image = self.images.pull(name, platform)
-        except PullFailed as error:
-            self._pull_errors[name] = str(error)
-            raise
-        self._pull_errors.pop(name, None)
-        return image
-
     def create_container(self, name: str, platform: str, body: Mapping[str, Any]) -> Container:
         config, host = parse_container(body, self._parts.options)
         if name and not _NAME_PATTERN.fullmatch(name):
@@ -88,7 +80,7 @@ class Engine:
         try:
             image = self.images.find(config.image)
         except Missing:  # the harness may count on a pull of an earlier run
-            image = self.pull_image(config.image, platform)
+            image = self.images.pull(config.image, platform)
         image.check_platform(platform)
         config = config.apply_image(image)
         for other in self.list_containers():
@@ -144,20 +136,15 @@ class Engine:
         return found
 
     def _forget(self, container: Container) -> None:
-        subject = f"container {container.name} ({container.config.image})"
         with self._lock:
             if self._containers.pop(container.id, None) is None:
                 return
             for exec_id in [e.id for e in self._execs.values() if e.container is container]:
                 self._removed_execs[exec_id] = self._execs.pop(exec_id)
-            if loss := container.workspace.loss:
-                self._loss_lines.append(
-                    f"lost {subject}, caused by {loss.caused_by}: {loss.reason}"
-                )
-            if hosts := sorted(container.workspace.refused_hosts):
-                self._refusal_lines.append(
-                    f"{subject} was refused connections to {', '.join(hosts)}"
-                )
+
+        if hosts := ", ".join(sorted(container.workspace.refused_hosts)):
+            self._report(f"{container.subject.describe()} was refused connections to {hosts}")
+            self.warn("Tests may fail for that reason. The setting is sandbox.allowed_hosts.")
 
     def _maintain(self) -> float:
         # Storing one container's files must not delay the leases of the others.
@@ -165,27 +152,16 @@ class Engine:
             c: future for c, future in self._maintenance.items() if not future.done()
         }
         for container in self.list_containers():
+            container.calls.close_abandoned()
             if container not in self._maintenance:
                 self._maintenance[container] = self._maintenance_pool.submit(container.maintain)
         return _MAINTENANCE_INTERVAL_SECONDS
 
-    def close(self) -> bool:
-        """Remove all containers, and report losses and refused connections. Return whether none was lost."""
+    def close(self) -> None:
+        """Remove all containers."""
         with self._lock:
             self._is_closed = True
         self._maintainer.stop()
         self._maintenance_pool.shutdown(wait=False, cancel_futures=True)
         with ThreadPoolExecutor(MAX_CONCURRENT_DELETES) as pool:
             list(pool.map(Container.remove, self.list_containers()))
-        for line in self._refusal_lines:
-            self._report(line)
-        if self._refusal_lines:
-            self._report(
-                "Their tests may have failed for that reason. The setting is sandbox.allowed_hosts."
-            )
-        failures = [*self._pull_errors.values(), *self._loss_lines]
-        for line in failures:
-            self._report(line)
-        if failures:
-            self._report("These have no result, whatever the harness has recorded for them.")
-        return not failures

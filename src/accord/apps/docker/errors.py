@@ -15,6 +15,10 @@ class Lost(DaemonError):
     """The container has lost its workspace, or never got one, so it has no result."""
 
 
+class PullFailed(DaemonError):
+    """The server could not look up an image that may well exist."""
+
+
 class UnsafeArchive(DaemonError):
     """What a container has sent for a copy must not reach the client."""
 
@@ -31,8 +35,12 @@ class BadRequest(DaemonError):
     status = HTTPStatus.BAD_REQUEST
 
 
-class Unsupported(BadRequest):
-    """Docker would serve the request, but Accord cannot."""
+class Refused(BadRequest):
+    """Docker would serve the request, but this server never will."""
+
+
+class Unsupported(Refused):
+    """Accord lacks a feature of Docker."""
 
     def __init__(self, feature: str, advice: str) -> None:
         super().__init__(f"accord docker does not support {feature}. {advice}")

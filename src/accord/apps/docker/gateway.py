@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
 from accord.apps.docker.lease import LEASE_SECONDS
-from accord.client import AccordClientError, NotFound
+from accord.client import AccordClientError, Forbidden, Invalid, NotFound
 from accord.client.transport import new_idempotency_key
 from accord.client.workspace_model import NoRoom
 from accord.client.workspaces import WorkspaceClient, WorkspaceOptions
@@ -25,6 +25,8 @@ _MAX_RETRY_SECONDS = 1.0
 MAX_CONCURRENT_DELETES = 32
 _RUN_KEY = "accord.docker.run"
 _ATTEMPT_KEY = "accord.docker.attempt"
+PERMANENT_ERRORS = (Invalid, Forbidden)
+"""The errors of an image or a workspace that the server's settings or machines will never admit."""
 
 T = TypeVar("T")
 Send = Callable[[WorkspaceClient], T]

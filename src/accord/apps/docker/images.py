@@ -8,18 +8,14 @@ from __future__ import annotations
 import hashlib
 import re
 
-from accord.apps.docker.errors import DaemonError, Missing, Unsupported
-from accord.apps.docker.gateway import Gateway
+from accord.apps.docker.errors import Missing, PullFailed, Refused, Unsupported
+from accord.apps.docker.gateway import PERMANENT_ERRORS, Gateway
 from accord.client import AccordClientError, NotFound
 from accord.client.workspace_model import ImageConfig
 from accord.core.model.images import IMAGE_ARCHITECTURES
 
 _HUB_PREFIX_PATTERN = re.compile(r"^((index\.)?docker\.io/)?(library/(?!.*/))?")
 _MIN_ID_CHARS = 4
-
-
-class PullFailed(DaemonError):
-    """The server could not look up an image that may well exist."""
 
 
 class Image(ImageConfig):
@@ -48,12 +44,14 @@ class Images:
         self._by_name: dict[str, Image] = {}
 
     def pull(self, name: str, platform: str) -> Image:
-        """Raises Missing, Unsupported or PullFailed."""
+        """Raises Missing, Refused or PullFailed."""
         name = normalize_name(name)
         try:
             image = Image.from_json(self._gateway.call(lambda client: client.get_image(name)).raw)
         except NotFound as error:
             raise Missing(f"No such image: {name}. {error.message}") from error
+        except PERMANENT_ERRORS as error:
+            raise Refused(f"Cannot pull {name}. {error.message}") from error
         except AccordClientError as error:
             raise PullFailed(f"Cannot pull {name}. {error.message}") from error
         image.check_platform(platform)

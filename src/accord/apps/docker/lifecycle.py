@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import posixpath
 import re
 from collections.abc import Collection, Sequence
 
@@ -16,7 +17,12 @@ KILLED_EXIT_CODE = End(signal=SIGKILL).shell_exit_code
 DAEMON_ERROR_EXIT_CODE = 125
 """What ``docker run`` exits with if the daemon fails."""
 _CRASH_SIGNALS = frozenset(map(parse_signal, ("ILL", "TRAP", "ABRT", "BUS", "FPE", "SEGV", "SYS")))
-_IDLE_COMMAND_PATTERN = re.compile(r"(\S*sh -\w*c )?(\S*/)?(sleep \S+|tail -[fF] /dev/null)")
+_WAITING_PATTERN = re.compile(
+    r"(exec )?([\w/]*/)?(sleep (inf|infinity|[\d.]+[smhd]?)|tail -[fF] /dev/null)"
+)
+_SHELLS = ("sh", "ash", "bash", "dash")
+_SHELL_OPTION_PATTERN = re.compile(r"-[il]+|--login|--noprofile|--norc")
+_SCRIPT_OPTION_PATTERN = re.compile(r"-[ceilux]+")
 
 
 class Status(enum.StrEnum):
@@ -80,9 +86,27 @@ _NEXT_STATES = {
 }
 
 
-def is_idle_command(argv: Sequence[str]) -> bool:
-    """Return whether a command only keeps its container alive."""
-    return bool(_IDLE_COMMAND_PATTERN.fullmatch(" ".join(argv)))
+def find_idle_argv(argv: Sequence[str]) -> tuple[str, ...] | None:
+    """Return what can replace a command that only keeps its container alive, or None for any other.
+
+    A shell without a script is such a command until it gets input. Its replacement reads no profile, which
+    an agent may have edited.
+    """
+    if _WAITING_PATTERN.fullmatch(" ".join(argv)):
+        return (*argv,)
+
+    program, *arguments = argv
+    name = posixpath.basename(program)
+    if name not in _SHELLS:
+        return None
+    if all(map(_SHELL_OPTION_PATTERN.fullmatch, arguments)):
+        return (program, "--noprofile", "--norc") if name == "bash" else (program,)
+
+    *options, script = arguments
+    is_script = "c" in "".join(options) and all(map(_SCRIPT_OPTION_PATTERN.fullmatch, options))
+    if is_script and _WAITING_PATTERN.fullmatch(script):
+        return program, "-c", script
+    return None
 
 
 class Ending(msgspec.Struct, frozen=True, kw_only=True):

@@ -12,12 +12,12 @@ from accord.apps.docker.errors import Missing
 STDOUT = 1
 STDERR = 2
 """Docker's numbers of the streams. A terminal's output counts as standard output."""
-_RECORD_HEADER = struct.Struct("dBI")
+_ENTRY_HEADER = struct.Struct("dBI")
 _MAX_LINE_BYTES = 16 << 10
 """Docker splits a longer line too."""
 
 
-class Record(NamedTuple):
+class LogEntry(NamedTuple):
     """A chunk of output, with the seconds since the epoch at which it arrived."""
 
     time: float
@@ -33,12 +33,10 @@ class LogFile:
         self.size = 0
         path.touch()
 
-    def append(self, record: Record) -> None:
+    def append(self, entry: LogEntry) -> None:
         with self.path.open("ab") as file:
-            file.write(
-                _RECORD_HEADER.pack(record.time, record.stream, len(record.data)) + record.data
-            )
-        self.size += _RECORD_HEADER.size + len(record.data)
+            file.write(_ENTRY_HEADER.pack(entry.time, entry.stream, len(entry.data)) + entry.data)
+        self.size += _ENTRY_HEADER.size + len(entry.data)
 
 
 class LogReader:
@@ -55,27 +53,27 @@ class LogReader:
     def has_more(self) -> bool:
         return self._file.tell() < self._log.size
 
-    def read(self) -> Iterator[Record]:
-        """Yield the records that have been written so far."""
+    def read(self) -> Iterator[LogEntry]:
+        """Yield the entries that have been written so far."""
         end = self._log.size
         while self._file.tell() < end:
-            time, stream, size = _RECORD_HEADER.unpack(self._file.read(_RECORD_HEADER.size))
-            yield Record(time, stream, self._file.read(size))
+            time, stream, size = _ENTRY_HEADER.unpack(self._file.read(_ENTRY_HEADER.size))
+            yield LogEntry(time, stream, self._file.read(size))
 
     def close(self) -> None:
         self._file.close()
 
 
-def split_lines(records: Iterable[Record]) -> Iterator[Record]:
-    """Yield one record for each line, as Docker's logs have them."""
-    unfinished: dict[int, Record] = {}
-    for record in records:
-        start = unfinished.pop(record.stream).data if record.stream in unfinished else b""
-        *lines, rest = (start + record.data).split(b"\n")
+def split_lines(entries: Iterable[LogEntry]) -> Iterator[LogEntry]:
+    """Yield one entry for each line, as Docker's logs have them."""
+    unfinished: dict[int, LogEntry] = {}
+    for entry in entries:
+        start = unfinished.pop(entry.stream).data if entry.stream in unfinished else b""
+        *lines, rest = (start + entry.data).split(b"\n")
         for line in lines:
-            yield record._replace(data=line + b"\n")
+            yield entry._replace(data=line + b"\n")
         if len(rest) >= _MAX_LINE_BYTES:
-            yield record._replace(data=rest)
+            yield entry._replace(data=rest)
         elif rest:
-            unfinished[record.stream] = record._replace(data=rest)
+            unfinished[entry.stream] = entry._replace(data=rest)
     yield from unfinished.values()

@@ -1,32 +1,146 @@
-"""Tells an outage from the normal waiting for a workspace's processes."""
+"""Tells an outage from the normal waiting for a workspace's processes, and which calls it has delayed."""
 
 from __future__ import annotations
 
+import contextlib
+import threading
+from collections.abc import Callable, Iterator
+
 from accord.client import AccordClientError
 from accord.client.workspace_model import NoRoom
+from accord.ports.clock import Clock
 
 _MAX_RESPONSE_SECONDS = 8.0
 """A request waits up to three seconds for its process. A much later response means an outage."""
+_MAX_DESCRIPTION_CHARS = 200
+
+
+class _Request:
+    def __init__(self, started_at: float, *, is_read: bool) -> None:
+        self.started_at = started_at
+        self.is_read = is_read
 
 
 class OutageDetector:
-    """Watches the requests to one workspace. All times are monotonic."""
+    """Watches the requests to one workspace. Thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._open_requests: set[_Request] = set()
+        self._read_at = 0.0
         self.count = 0
         """The number of times that an outage has delayed a request."""
-        self._read_at = 0.0
 
-    def note_retry(self, error: AccordClientError, started_at: float, now: float) -> None:
-        # A request that has timed out is judged like any slow one, once it has a response.
-        if isinstance(error, NoRoom) or now < started_at + _MAX_RESPONSE_SECONDS:
-            self.count += 1
+    @contextlib.contextmanager
+    def watch(self, *, is_read: bool) -> Iterator[Callable[[AccordClientError], None]]:
+        """Time a request, which the block sends. Yield what to call before each retry."""
+        request = _Request(self._clock.monotonic(), is_read=is_read)
 
-    def note_response(self, started_at: float, now: float, *, is_read: bool) -> None:
+        def note_retry(error: AccordClientError) -> None:
+            # A request that has timed out is judged like any slow one, once it has a response.
+            is_prompt = self._clock.monotonic() < request.started_at + _MAX_RESPONSE_SECONDS
+            if is_prompt or isinstance(error, NoRoom):
+                self.count += 1
+
+        self._open_requests.add(request)
+        try:
+            yield note_retry
+        finally:
+            if self._is_overdue(request):
+                self.count += 1
+            if is_read:
+                self._read_at = self._clock.monotonic()
+            self._open_requests.remove(request)
+
+    def has_outage_since(self, count: int) -> bool:
+        """Return whether there is an outage now, or has been one since ``count`` had this value."""
+        # In this order, because a request is counted before it is removed.
+        return any(map(self._is_overdue, self._open_requests.copy())) or self.count > count
+
+    def _is_overdue(self, request: _Request) -> bool:
         # A container can delay its own starts and signals, by starving its pid 1. It cannot delay reads,
         # and its command is always being read. So there is no outage while those get responses.
-        silent_since = started_at if is_read else max(started_at, self._read_at)
-        if now > silent_since + _MAX_RESPONSE_SECONDS:
-            self.count += 1
-        if is_read:
-            self._read_at = now
+        silent_since = request.started_at
+        if not request.is_read:
+            silent_since = max(silent_since, self._read_at)
+        return self._clock.monotonic() > silent_since + _MAX_RESPONSE_SECONDS
+
+
+class Call:
+    """Something that the harness has asked of a container, and whose result it does not have yet."""
+
+    def __init__(
+        self, description: str, is_awaited: Callable[[], bool], outage_count: int, started_at: float
+    ) -> None:
+        self.description = description[:_MAX_DESCRIPTION_CHARS]
+        self.is_awaited = is_awaited
+        self.outage_count = outage_count
+        self.started_at = started_at
+
+
+class OpenCalls:
+    """The calls of one container, so that no outage can pass for a program's timeout. Thread-safe.
+
+    Args:
+        on_delay: receives a delayed call's description and its whole duration in seconds.
+        on_hang_up: receives the description of a delayed call that the harness has stopped waiting for.
+    """
+
+    def __init__(
+        self,
+        outages: OutageDetector,
+        clock: Clock,
+        on_delay: Callable[[str, float], None],
+        on_hang_up: Callable[[str], None],
+    ) -> None:
+        self._outages = outages
+        self._clock = clock
+        self._on_delay = on_delay
+        self._on_hang_up = on_hang_up
+        self._lock = threading.Lock()
+        """It is held during the callbacks, so that no thread overtakes another one's record."""
+        self._calls: set[Call] = set()
+
+    def open(self, description: str, is_awaited: Callable[[], bool] = lambda: True) -> Call:
+        call = Call(description, is_awaited, self._outages.count, self._clock.monotonic())
+        with self._lock:
+            self._calls.add(call)
+        return call
+
+    def close(self, call: Call) -> None:
+        """Report the call if it was delayed. Do this before passing its result on. Idempotent."""
+        with self._lock:
+            if call not in self._calls:
+                return
+            self._calls.remove(call)
+
+            if not self.is_delayed(call):
+                return
+            if call.is_awaited():
+                self._on_delay(call.description, self._clock.monotonic() - call.started_at)
+            else:
+                self._on_hang_up(call.description)
+
+    @contextlib.contextmanager
+    def track(
+        self, description: str, is_awaited: Callable[[], bool] = lambda: True
+    ) -> Iterator[Call]:
+        """Keep a call open during the block."""
+        call = self.open(description, is_awaited)
+        try:
+            yield call
+        finally:
+            self.close(call)
+
+    def is_delayed(self, call: Call) -> bool:
+        return self._outages.has_outage_since(call.outage_count)
+
+    def close_abandoned(self) -> None:
+        """Close the delayed calls that nobody waits for. Their own threads may be stuck in the outage."""
+        for call in self._calls.copy():
+            if self.is_delayed(call) and not call.is_awaited():
+                self.close(call)
+
+    def close_all(self) -> None:
+        for call in self._calls.copy():
+            self.close(call)

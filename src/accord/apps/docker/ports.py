@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 
 from accord.apps.docker.config import PublishedPort
 from accord.apps.docker.errors import DaemonError
+from accord.apps.docker.outages import OpenCalls
 from accord.apps.docker.workspace import FIRST_OUTPUT_SECONDS, MAX_INPUT_BYTES, Process, Workspace
 
 _MAX_FIRST_BYTES = 3000
@@ -22,7 +23,11 @@ class PortForwarder:
     """Listens from its creation until ``close``. Raises DaemonError if the port is taken."""
 
     def __init__(
-        self, wanted: PublishedPort, workspace: Workspace, is_running: Callable[[], bool]
+        self,
+        wanted: PublishedPort,
+        workspace: Workspace,
+        calls: OpenCalls,
+        is_running: Callable[[], bool],
     ) -> None:
         address = wanted.host_address, wanted.host_port
         try:
@@ -33,6 +38,7 @@ class PortForwarder:
             ) from error
         self.published = wanted._replace(host_port=self._listener.getsockname()[1])
         self._workspace = workspace
+        self._calls = calls
         self._is_running = is_running
         self._permits = threading.Semaphore(MAX_CONNECTIONS)
         threading.Thread(target=self._accept, daemon=True).start()
@@ -59,18 +65,23 @@ class PortForwarder:
         first = _receive_first(connection)
         wait = FIRST_OUTPUT_SECONDS if 0 < len(first) < _MAX_FIRST_BYTES else 0
         workspace, port = self._workspace, self.published.port
-        process = Process(
-            workspace, lambda client: client.connect(workspace.id, port, first, wait=wait)
-        )
+        call = self._calls.open(f"a connection to port {port}")
 
-        threading.Thread(target=process.feed, args=(_receive(connection),), daemon=True).start()
         try:
+            process = Process(
+                workspace, lambda client: client.connect(workspace.id, port, first, wait=wait)
+            )
+            threading.Thread(target=process.feed, args=(_receive(connection),), daemon=True).start()
             for stream, data in process.read():
+                if self._calls.is_delayed(call):  # any chunk may complete a response
+                    self._calls.close(call)
+                    call = self._calls.open(call.description)
                 if stream == "stdout":
                     connection.sendall(data)
         except OSError:  # the client has gone
             process.abandon()
         finally:
+            self._calls.close(call)
             _shut_down(connection)
 
 

@@ -1,4 +1,4 @@
-"""Runs the user's command beside the daemon, and ends both together."""
+"""Runs the daemon, beside the user's command or until it is stopped."""
 
 from __future__ import annotations
 
@@ -6,21 +6,25 @@ import contextlib
 import functools
 import os
 import resource
+import shlex
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import IO
 
 from accord.apps.docker.cleanup import clean_up_if_killed
 from accord.apps.docker.config import Options
-from accord.apps.docker.endpoints import dispatch
+from accord.apps.docker.endpoints import dispatch, record_failure
 from accord.apps.docker.engine import Engine
 from accord.apps.docker.gateway import Gateway
+from accord.apps.docker.records import Recorder
 from accord.apps.docker.server import Server
-from accord.cli.errors import EXIT_UNAVAILABLE, CliError
+from accord.cli.errors import CliError
 from accord.cli.output import escape_unprintable
 from accord.client import Client
 from accord.client.transport import new_idempotency_key
@@ -30,44 +34,51 @@ from accord.system.clock import SystemClock
 _OTHER_ENGINE_VARIABLES = ("DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH")
 _MAX_TEMP_DIR_BYTES = 60
 """The path of a Unix socket has at most 104 bytes on some systems."""
-_FORWARDED_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_HANDLED_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _KILL_DELAY_SECONDS = 10.0
 _SHUTDOWN_POLL_SECONDS = 0.1
 
 
-def run_command(argv: Sequence[str], client: Client, token: str | None, options: Options) -> int:
-    """Return the command's exit code, or EXIT_UNAVAILABLE if a container was lost."""
+def run_daemon(argv: Sequence[str], client: Client, token: str | None, options: Options) -> int:
+    """Serve until the command ends, or without one until a signal arrives. Return the exit code."""
     workspaces = WorkspaceClient(client)
     workspaces.list_all()  # a wrong token fails here, and not in the harness's log
     run_id = new_idempotency_key()
-    gateway = Gateway(workspaces, run_id, SystemClock())
+    clock = SystemClock()
+    gateway = Gateway(workspaces, run_id, clock)
+    user = _Command(argv) if argv else _OutsideClients()
+
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(_make_private_directory()))
-        engine = Engine(gateway, options, directory, _report)
-        socket_path = directory / "docker.sock"
-        server = stack.enter_context(
-            Server(
-                socket_path,
-                functools.partial(dispatch, engine),
-                engine.record_failure,
-                gateway.clock,
-            )
-        )
-        command = _start(argv, socket_path)
-        stack.enter_context(clean_up_if_killed(client.url, token, run_id, directory, command.pid))
-        _raise_file_limit()
-        threading.Thread(
-            target=server.serve_forever, args=(_SHUTDOWN_POLL_SECONDS,), daemon=True
-        ).start()
-        stack.callback(server.shutdown)
-        exit_code = _wait(command)
-        has_all_results = engine.close()
+        socket_path = (options.socket_path or directory / "docker.sock").absolute()
+        records_path = (options.records_path or Path(f"{socket_path}.jsonl")).absolute()
+        records = stack.enter_context(_open_records(records_path))
+        recorder = Recorder(records, clock, _report, user.end, fails_fast=options.fails_fast)
+
+        engine = Engine(gateway, options, directory, recorder, _report)
+        server = stack.enter_context(_listen(socket_path, engine))
+        variables = {
+            "DOCKER_HOST": f"unix://{socket_path}",
+            "ACCORD_DOCKER_RECORDS": str(records_path),
+        }
+        with _handle_signals(user):
+            pid = user.start(variables)
+            stack.enter_context(clean_up_if_killed(client.url, token, run_id, directory, pid))
+            _raise_file_limit()
+            threading.Thread(
+                target=server.serve_forever, args=(_SHUTDOWN_POLL_SECONDS,), daemon=True
+            ).start()
+            stack.callback(server.shutdown)
+            exit_code = user.wait()
+
+        engine.close()
         gateway.delete_all_workspaces()
-    return exit_code if has_all_results else EXIT_UNAVAILABLE
+    return recorder.conclude(exit_code)
 
 
 def _report(line: str) -> None:
-    sys.stderr.write(f"accord docker: {escape_unprintable(line)}\n")
+    with contextlib.suppress(OSError):  # a closed terminal must not keep a record from its file
+        sys.stderr.write(f"accord docker: {escape_unprintable(line)}\n")
 
 
 def _make_private_directory() -> tempfile.TemporaryDirectory[str]:
@@ -78,16 +89,51 @@ def _make_private_directory() -> tempfile.TemporaryDirectory[str]:
     )
 
 
-def _start(argv: Sequence[str], socket_path: Path) -> subprocess.Popen[bytes]:
-    env = {name: value for name, value in os.environ.items() if name not in _OTHER_ENGINE_VARIABLES}
+def _open_records(path: Path) -> IO[bytes]:
     try:
-        return subprocess.Popen(
-            argv, env={**env, "DOCKER_HOST": f"unix://{socket_path}"}, close_fds=False
+        return path.open("ab", buffering=0)
+    except OSError as error:
+        raise CliError(
+            f"Cannot write {path}: {error.strerror}. Choose another path for it or for the socket."
+        ) from error
+
+
+@contextlib.contextmanager
+def _listen(path: Path, engine: Engine) -> Iterator[Server]:
+    """Yield a server whose socket only this account can open."""
+    _remove_stale_socket(path)
+
+    # With a later chmod, another account could connect first.
+    umask = os.umask(0o177)
+    try:
+        server = Server(
+            path,
+            functools.partial(dispatch, engine),
+            functools.partial(record_failure, engine),
+            engine.clock,
         )
     except OSError as error:
         raise CliError(
-            f"Cannot run {argv[0]}: {error.strerror}. Install it, or check PATH."
+            f"Cannot listen at {path}: {error.strerror or error}. Choose another --socket."
         ) from error
+    finally:
+        os.umask(umask)
+
+    with server:
+        try:
+            yield server
+        finally:
+            path.unlink(missing_ok=True)
+
+
+def _remove_stale_socket(path: Path) -> None:
+    """Delete what a killed run has left. Anything else at the path makes listening fail, and says why."""
+    with socket.socket(socket.AF_UNIX) as probe, contextlib.suppress(OSError):
+        try:
+            probe.connect(str(path))
+        except ConnectionRefusedError:
+            if path.is_socket():
+                path.unlink()
 
 
 def _raise_file_limit() -> None:
@@ -97,27 +143,75 @@ def _raise_file_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
 
-def _wait(command: subprocess.Popen[bytes]) -> int:
-    """Pass signals on to the command until it ends, and return its exit code as a shell would."""
+@contextlib.contextmanager
+def _handle_signals(user: _Command | _OutsideClients) -> Iterator[None]:
+    numbers = [number for number in _HANDLED_SIGNALS if signal.getsignal(number) != signal.SIG_IGN]
+    for number in numbers:
+        signal.signal(number, lambda received, _frame: user.end(received))
+    try:
+        yield
+    finally:
+        for number in numbers:  # nobody need wait for the removal, which ``cleanup`` can finish
+            signal.signal(number, signal.SIG_DFL)
 
-    def forward(number: int, _frame: object) -> None:
+
+class _Command:
+    """The program that uses the daemon."""
+
+    def __init__(self, argv: Sequence[str]) -> None:
+        self._argv = argv
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def start(self, variables: Mapping[str, str]) -> int:
+        """Return its pid."""
+        env = {
+            name: value for name, value in os.environ.items() if name not in _OTHER_ENGINE_VARIABLES
+        }
+        try:
+            self._process = subprocess.Popen(self._argv, env={**env, **variables}, close_fds=False)
+        except OSError as error:
+            raise CliError(
+                f"Cannot run {self._argv[0]}: {error.strerror}. Install it, or check PATH."
+            ) from error
+        return self._process.pid
+
+    def end(self, number: int = signal.SIGTERM) -> None:
+        """Pass a signal on. It is killed if it outlasts any but SIGINT."""
+        if (process := self._process) is None:
+            raise KeyboardInterrupt
+
         if number != signal.SIGINT:
-            command.send_signal(number)
-            killer = threading.Timer(_KILL_DELAY_SECONDS, command.kill)
+            process.send_signal(number)
+            killer = threading.Timer(_KILL_DELAY_SECONDS, process.kill)
             killer.daemon = True
             killer.start()
         elif not _is_in_foreground():  # or else the terminal has sent it to both
-            command.send_signal(number)
+            process.send_signal(number)
 
-    numbers = [
-        number for number in _FORWARDED_SIGNALS if signal.getsignal(number) != signal.SIG_IGN
-    ]
-    for number in numbers:
-        signal.signal(number, forward)
-    status = command.wait()
-    for number in numbers:  # the user need not wait for the removal, which ``cleanup`` can finish
-        signal.signal(number, signal.SIG_DFL)
-    return status if status >= 0 else 128 - status
+    def wait(self) -> int:
+        """Return its exit code, as a shell would."""
+        status = self._process.wait() if self._process else 0
+        return status if status >= 0 else 128 - status
+
+
+class _OutsideClients:
+    """The programs that use a named socket. It has the methods of ``_Command``."""
+
+    def __init__(self) -> None:
+        self._stopped = threading.Event()
+
+    def start(self, variables: Mapping[str, str]) -> None:
+        assignments = (f"{name}={shlex.quote(value)}" for name, value in variables.items())
+        sys.stdout.write(f"export {' '.join(assignments)}\n")
+        sys.stdout.flush()
+
+    def end(self, _number: int = signal.SIGTERM) -> None:
+        # A signal handler must not take the event's lock, which its own thread may hold.
+        threading.Thread(target=self._stopped.set, daemon=True).start()
+
+    def wait(self) -> int:
+        self._stopped.wait()
+        return 0
 
 
 def _is_in_foreground() -> bool:

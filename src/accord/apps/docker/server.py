@@ -25,6 +25,8 @@ from accord.apps.docker.workspace import MAX_INPUT_BYTES
 from accord.ports.clock import Clock
 
 API_VERSION = "1.44"
+ENGINE_VERSION = "25.0.0"
+"""The version of Docker that has introduced this API. Harnesses such as Inspect check it."""
 _VERSION_PREFIX_PATTERN = re.compile(r"^/v[\d.]+")
 _FRAME_HEADER = struct.Struct(">BxxxI")
 _MAX_BODY_BYTES_IN_MEMORY = 1 << 20
@@ -35,7 +37,7 @@ _HEADER_GUESS_SECONDS = 0.1
 class Server(socketserver.ThreadingUnixStreamServer):
     """Passes each request to ``dispatch``, which responds or raises DaemonError.
 
-    ``on_failure`` receives each failure of this machine, such as a full disk.
+    ``on_failure`` receives each request that this machine has failed, as with a full disk, and the reason.
     """
 
     daemon_threads = True
@@ -45,7 +47,7 @@ class Server(socketserver.ThreadingUnixStreamServer):
         self,
         path: Path,
         dispatch: Callable[[Request], None],
-        on_failure: Callable[[str], None],
+        on_failure: Callable[[Request, str], None],
         clock: Clock,
     ) -> None:
         super().__init__(str(path), Request)
@@ -93,7 +95,7 @@ class Request(BaseHTTPRequestHandler):
             raise
         except OSError as error:
             message = f"{self.command} {self.route} failed on this machine: {error}. Check TMPDIR."
-            self.server.on_failure(message)
+            self.server.on_failure(self, message)
             self.close_connection = True  # a part of the body may be unread
             self._respond_error(DaemonError(message))
 
@@ -127,6 +129,7 @@ class Request(BaseHTTPRequestHandler):
             size -= self.body.write(chunk)
 
     def read_json(self) -> dict[str, Any]:
+        self.body.seek(0)
         try:
             return dict(json.loads(self.body.read() or "{}") or {})
         except (ValueError, TypeError) as error:

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import json
+import shlex
 import signal
+import socket
 import subprocess
+import sys
 from pathlib import Path
 
+import httpx
 import psutil
 import pytest
 
 from accord.client import Client
 from accord.client.workspaces import WorkspaceClient
-from tests.support.accord_docker import open_daemon
+from tests.support.accord_docker import open_daemon, run_script
 from tests.support.fake_registry import run_fake_registry
 from tests.support.images import busybox_layer, make_tar
 from tests.support.requirements import require
-from tests.support.running_server import RunningServer
+from tests.support.running_server import RunningServer, clean_env
 from tests.support.waiting import poll_until
 
 START = "docker run -d --name box test sleep 600 > /dev/null"
@@ -76,13 +81,80 @@ def test_what_it_cannot_honour_is_refused_by_name(daemon):
     }
     for command, advice in advice_by_command.items():
         assert advice in daemon.run(f"docker {command}")
+        assert advice in daemon.read_records()[-1]["cause"]
         assert advice in daemon.read_warning()
+    assert daemon.finish()[0] == 69
+
+
+def test_a_refusal_names_its_container(daemon):
+    container_id = daemon.run("docker create --name box test true")
+    daemon.run("docker pause box; docker run --name mounted -v /tmp:/tmp test true")
+    daemon.run("docker run --name large --memory 1000g test true")
+    daemon.run("docker run --name foreign registry.example/image true")
+
+    records = daemon.read_records()
+    assert [(each["event"], each["container"], each["image"]) for each in records] == [
+        ("refusal", "box", "test"),
+        ("refusal", "mounted", "test"),
+        ("refusal", "large", "test"),
+        ("refusal", "foreign", "registry.example/image"),
+    ]
+    assert records[0]["container_id"] == container_id
+
+
+def test_probing_is_no_refusal(daemon):
+    transport = httpx.HTTPTransport(uds=daemon.host.removeprefix("unix://"))
+    with httpx.Client(transport=transport, base_url="http://docker") as client:
+        assert client.post("/grpc").is_error
+        assert client.post("/v1.44/session").is_error
+        assert client.get("/v4.0.0/libpod/_ping").status_code == 404
+        version = client.get("/v9.99/version").json()
+    daemon.run("docker info; docker inspect missing")
+
+    assert (version["Version"], version["Platform"]["Name"][:6]) == ("25.0.0", "Accord")
+    assert daemon.finish() == (0, "")
+
+
+def test_fail_fast_ends_the_command_and_the_records_stay(server, tmp_path):
+    records = tmp_path / "records.jsonl"
+    with open_daemon(server.url, "--fail-fast", "--records", str(records)) as daemon:
+        daemon.run("docker run --privileged test true")
+
+        assert daemon.process.wait() == 69
+    assert json.loads(records.read_text())["event"] == "refusal"
+
+
+def test_without_a_command_it_serves_its_owner_until_it_is_stopped(server, api, tmp_path):
+    path = tmp_path / "s"
+    with socket.socket(socket.AF_UNIX) as stale:
+        stale.bind(str(path))
+    argv = [sys.executable, "-m", "accord", "docker", "--url", server.url, "--socket", str(path)]
+
+    with subprocess.Popen(argv, env=clean_env(), stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout
+        exports = process.stdout.readline()
+        script = f"{exports}docker run -d -m 64m test sleep 600 > /dev/null; docker ps -q | wc -l"
+        output = run_script(script, clean_env())
+        mode = path.stat().st_mode & 0o777
+        second = run_script(shlex.join(argv), clean_env())
+        process.terminate()
+
+    assert (output, mode, process.returncode) == ("1", 0o600, 0)
+    assert "Address already in use" in second
+    assert not path.exists()
+    assert not api.list_all()
 
 
 def test_the_default_memory_limit_is_a_named_loss_and_a_chosen_one_is_not(daemon):
     assert daemon.run("docker run --rm -m 64m test tail /dev/zero; echo $?") == "137"
     output = daemon.run(f"{START}; docker exec box tail /dev/zero")
     assert "Error response from daemon: The container was lost" in output
+    (record,) = daemon.read_records()
+    assert (record["event"], record["container"], record["caused_by"]) == (
+        "loss",
+        "box",
+        "workspace",
+    )
     code, report = daemon.finish()
     assert (code, report.count("lost container")) == (69, 1)
     assert LOST + "workspace" in report
@@ -90,6 +162,19 @@ def test_the_default_memory_limit_is_a_named_loss_and_a_chosen_one_is_not(daemon
 
 def test_a_command_that_its_own_container_kills_has_no_exit_code(daemon):
     assert daemon.run("docker run --name box test sh -c 'kill $$'; echo $?").endswith("125")
+    assert LOST + "workspace" in daemon.finish()[1]
+
+
+def test_a_shell_survives_an_agents_kill_until_it_has_had_input(daemon):
+    daemon.run("docker run -di --name box test sh -l")
+    daemon.run("docker exec box kill -9 -1")
+    poll_until(lambda: daemon.run("docker exec box ps | grep ' sh$'"))  # without -l
+    assert daemon.read_records() == []
+
+    with start_docker(daemon, "attach", "--sig-proxy=false", "box") as attached:
+        attached.stdin.write(b"state=1; echo set\n")
+        assert attached.stdout.readline() == b"set\n"
+        daemon.run("docker exec box kill -9 -1; docker wait box")
     assert LOST + "workspace" in daemon.finish()[1]
 
 
@@ -127,7 +212,10 @@ def test_a_command_and_its_input_survive_the_gateway(daemon, server):
         server.kill("gateway")
         assert command.communicate(b"more")[0] == b"more"
     assert command.returncode == 3
-    assert daemon.finish() == (0, "")
+    (record,) = daemon.read_records()
+    assert (record["event"], record["container"]) == ("delay", "box")
+    assert "exit 3" in record["cause"]
+    assert daemon.finish()[0] == 0
 
 
 def test_a_timeout_is_a_loss_only_after_an_outage(daemon, server):

@@ -120,6 +120,11 @@ SCRIPTS = {
         BOX + "docker exec box killall -9 sleep; docker exec box sh -c 'sleep 1; echo alive'",
         "alive",
     ),
+    "nor the shell that does": (
+        "docker run -dit --name box $PLAIN sh -l > id; docker exec box sh -c 'kill -9 -1'; "
+        "docker exec box sh -c 'sleep 1; echo alive'",
+        "alive",
+    ),
     "names, lists and removal": (
         BOX
         + "docker create --name other -l a=b $PLAIN true > id; docker ps --format '{{.Names}}'; "

@@ -1,8 +1,10 @@
 """A container's states, and how the end of its own command is judged."""
 
+import shlex
+
 import pytest
 
-from accord.apps.docker.lifecycle import Ending, State, Status
+from accord.apps.docker.lifecycle import Ending, State, Status, find_idle_argv
 from accord.client.workspace_model import End
 
 KILLED = End(signal=9)
@@ -78,3 +80,34 @@ def test_a_late_thread_revives_no_container():
 )
 def test_a_state_has_dockers_name(state, has_started, status):
     assert state.describe(has_started=has_started) is status
+
+
+@pytest.mark.parametrize(
+    ("command", "replacement"),
+    [
+        ("sleep 2h", "sleep 2h"),
+        ("/usr/bin/tail -f /dev/null", "/usr/bin/tail -f /dev/null"),
+        ("bash -lc 'sleep infinity'", "bash -c 'sleep infinity'"),
+        ("/bin/bash -l", "/bin/bash --noprofile --norc"),
+        ("sh", "sh"),
+    ],
+)
+def test_a_command_that_only_waits_can_be_replaced_without_a_profile(command, replacement):
+    assert find_idle_argv(shlex.split(command)) == (*shlex.split(replacement),)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "python",
+        "tail -f log",
+        "bash run.sh",
+        "bash 'sleep 5'",
+        "bash -c server",
+        "sh -c 'sleep 1;server'",
+        "sh -c 'sleep $(server)'",
+        "sh -c 'server & sleep inf'",
+    ],
+)
+def test_any_other_command_has_state(command):
+    assert find_idle_argv(shlex.split(command)) is None
