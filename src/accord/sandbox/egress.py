@@ -45,7 +45,7 @@ _UPSTREAM_BUFFER_BYTES = 128 << 10
 """Linux doubles these two sizes. Without them, it grows each buffer to many megabytes."""
 _SHORTAGE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _ACCEPT_RETRY_SECONDS = 0.1
-_SETUP_TIMEOUT_SECONDS = 30.0
+SETUP_TIMEOUT_SECONDS = 30.0
 _CLOSE_CHECK_SECONDS = 0.1
 _IDLE_TIMEOUT_SECONDS = 600.0
 _CHUNK_BYTES = 64 << 10
@@ -68,12 +68,16 @@ class Refused(Exception):
     Args:
         host: ``HOST`` or ``HOST:PORT`` if ``sandbox.allowed_hosts`` is the reason, and otherwise empty.
         is_requested: True if the sandbox's owner has switched its network off.
+        is_timeout: True if the host is allowed, but has not responded.
     """
 
-    def __init__(self, message: str, *, host: str = "", is_requested: bool = False) -> None:
+    def __init__(
+        self, message: str, *, host: str = "", is_requested: bool = False, is_timeout: bool = False
+    ) -> None:
         super().__init__(message)
         self.host = host
         self.is_requested = is_requested
+        self.is_timeout = is_timeout
 
 
 class Destination(msgspec.Struct, frozen=True):
@@ -192,7 +196,7 @@ class EgressProxy:
     def _serve(self, client: socket.socket) -> None:
         try:
             with _closing(client):
-                client.settimeout(_SETUP_TIMEOUT_SECONDS)
+                client.settimeout(SETUP_TIMEOUT_SECONDS)
                 try:
                     with self._limits.reserve_connection():
                         # Either side may disconnect, and the program may send a malformed body.
@@ -209,13 +213,12 @@ class EgressProxy:
             self._pause()
             self._free_connections.release()
 
-    def _find_host(self, address: str) -> str:
-        """Return the host that a program means by connecting to this address."""
-        return address
+    def _find_upstream(self, client: socket.socket) -> tuple[socket.socket, Destination]:
+        """Return a connection to the host that a program means. Raises Refused."""
+        return self._connect(*client.getsockname())
 
     def _forward(self, client: socket.socket) -> None:
-        address, port = client.getsockname()
-        upstream, destination = self._connect(self._find_host(address), port)
+        upstream, destination = self._find_upstream(client)
         # A connection to an allowed IP address is not inspected, so it can reach any site at that
         # address. It is recorded under the address, so that it is closed if the rules later allow
         # only the name.
@@ -267,6 +270,7 @@ class EgressProxy:
             "it leads to a private address. An administrator can add that to sandbox.allowed_hosts"
         )
         forbidden_host = host[:200]
+        is_timeout = False
         for address in self._resolve(host, port):
             if self._host_rules.allows(host, port, address):
                 forbidden_host = ""
@@ -274,10 +278,13 @@ class EgressProxy:
                     upstream = self._open_upstream(address, port)
                 except OSError as error:
                     reason = error.strerror or "it does not respond"
+                    is_timeout = isinstance(error, TimeoutError)
                 else:
                     return upstream, Destination(host, port, address)
         _log.info("A connection was refused", extra={"action": "egress_refused", "reason": reason})
-        raise Refused(f"{host[:200]} cannot be reached: {reason}.", host=forbidden_host)
+        raise Refused(
+            f"{host[:200]} cannot be reached: {reason}.", host=forbidden_host, is_timeout=is_timeout
+        )
 
     def _open_upstream(self, address: str, port: int) -> socket.socket:
         """Connect to an address. Raises OSError.
@@ -294,7 +301,7 @@ class EgressProxy:
             self._raise_if_closed()
             with contextlib.suppress(BlockingIOError):
                 upstream.connect((address, port))
-            for _ in range(round(_SETUP_TIMEOUT_SECONDS / _CLOSE_CHECK_SECONDS)):
+            for _ in range(round(SETUP_TIMEOUT_SECONDS / _CLOSE_CHECK_SECONDS)):
                 if poll.poll(1000 * _CLOSE_CHECK_SECONDS):
                     break
                 self._raise_if_closed()
@@ -302,7 +309,7 @@ class EgressProxy:
                 raise TimeoutError
             if code := upstream.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                 raise OSError(code, os.strerror(code))
-            upstream.settimeout(_SETUP_TIMEOUT_SECONDS)
+            upstream.settimeout(SETUP_TIMEOUT_SECONDS)
             on_failure.pop_all()
         return upstream
 

@@ -2,7 +2,11 @@
 
 Each allowed name resolves to an *alias*: an address that stands for that name in this sandbox only.
 ``sandbox.egress`` forwards a connection to an alias to its name, and any other to its address.
-``guest.container.network`` leads all traffic to the two sockets.
+``guest.container.network`` leads all traffic to the three sockets.
+
+A connection to an alias is accepted at once. One to an allowed address is accepted only after its host has
+accepted the router's. One to a private address that is not allowed gets no answer, as behind a firewall:
+test suites use such addresses to provoke a timeout.
 
 A query is never passed on. The executor looks a name up itself, and only if the rules allow it.
 """
@@ -15,6 +19,7 @@ import itertools
 import os
 import re
 import socket
+import struct
 import threading
 from collections.abc import Callable, Sequence
 
@@ -23,10 +28,22 @@ import dns.message
 import dns.rcode
 import dns.rdatatype
 import dns.rrset
+import msgspec
 from cachetools import LRUCache
 
-from accord.core.model.network import HostRules, NetworkRules
-from accord.sandbox.egress import EgressProxy, Refused, RelayLimits, shut_down
+from accord.core.model.errors import Unavailable
+from accord.core.model.network import HostRules, NetworkRules, is_public_address
+from accord.sandbox import handshakes
+from accord.sandbox.egress import (
+    SETUP_TIMEOUT_SECONDS,
+    Destination,
+    EgressProxy,
+    Refused,
+    RelayLimits,
+    shut_down,
+)
+from accord.sandbox.handshakes import Endpoint, Syn
+from accord.system.clock import SystemClock
 
 _ALIAS_NETWORK = ipaddress.ip_network("198.18.0.0/16")
 _MAX_ALIASES = 1024
@@ -34,13 +51,23 @@ _ALIAS_TTL_SECONDS = 30
 _MAX_QUERY_BYTES = 512
 _MAX_CONCURRENT_LOOKUPS = 8
 _HOST_NAME_PATTERN = re.compile(r"[a-z0-9_.-]+")
+_MAX_REMEMBERED_SYNS = 256
+
+
+class _Offer(msgspec.Struct, frozen=True):
+    """A connection to a host, which waits for the proxy to accept the program's."""
+
+    upstream: socket.socket
+    destination: Destination
+    ended: threading.Event
+    """Set when the proxy takes the connection, or is closed."""
 
 
 class Router(EgressProxy):
     """The network of one sandbox or container. It serves in background threads until ``close`` is called.
 
-    ``router_fds`` are the TCP listener and the DNS socket, which the caller closes. The other arguments are
-    those of ``EgressProxy``.
+    ``router_fds`` are the TCP listener, the DNS socket and the raw socket, which the caller closes. The
+    other arguments are those of ``EgressProxy``.
     """
 
     def __init__(
@@ -51,23 +78,125 @@ class Router(EgressProxy):
         limits: RelayLimits,
         on_refusal: Callable[[Refused], None],
     ) -> None:
-        listener_fd, dns_fd = map(os.dup, router_fds)
+        listener_fd, dns_fd, syn_fd = map(os.dup, router_fds)
         self._dns_socket = socket.socket(fileno=dns_fd)
         self._free_lookups = threading.Semaphore(_MAX_CONCURRENT_LOOKUPS)
         self._alias_lock = threading.Lock()
         self._alias_numbers = itertools.count()
         self._alias_by_name: LRUCache[str, str] = LRUCache(_MAX_ALIASES)
         self._name_by_alias: LRUCache[str, str] = LRUCache(_MAX_ALIASES)
+
+        self._syn_socket = socket.socket(fileno=syn_fd)
+        self._free_handshakes = threading.Semaphore(limits.max_connections)
+        self._handshake_lock = threading.Lock()
+        self._is_admitted_by_syn: LRUCache[Syn, bool] = LRUCache(_MAX_REMEMBERED_SYNS)
+        """The SYNs that have been admitted, or are being decided. A program repeats them while it waits."""
+        self._offers: dict[tuple[Endpoint, Endpoint], _Offer] = {}
+        """By the source and the destination of the program's connection."""
+
         super().__init__(listener_fd, host_rules, own_rules, limits, on_refusal)
+        threading.Thread(target=self._receive_syns, name="handshake", daemon=True).start()
         threading.Thread(target=self._receive_queries, name="dns", daemon=True).start()
 
     def close(self) -> None:
         super().close()
         shut_down(self._dns_socket)
+        shut_down(self._syn_socket)
+        with self._handshake_lock:
+            for offer in self._offers.values():
+                offer.ended.set()
 
-    def _find_host(self, address: str) -> str:
+    # -- connections -------------------------------------------------------------------------
+
+    def _find_upstream(self, client: socket.socket) -> tuple[socket.socket, Destination]:
+        address, port = client.getsockname()
+        with self._handshake_lock:
+            offer = self._offers.pop((client.getpeername(), (address, port)), None)
+        if offer is not None:
+            offer.ended.set()
+            return offer.upstream, offer.destination
+
         with self._alias_lock:
-            return self._name_by_alias.get(address, address)
+            host = self._name_by_alias.get(address, address)
+        return self._connect(host, port)
+
+    def _receive_syns(self) -> None:
+        with self._syn_socket, contextlib.suppress(OSError):  # the socket was shut down
+            while not self._closed.is_set():
+                packet = self._syn_socket.recv(handshakes.MAX_SYN_BYTES)
+                with contextlib.suppress(struct.error, OSError):  # the packet counts as lost
+                    self._start_handshake(*handshakes.parse_syn(packet))
+                self._pause()
+
+    def _start_handshake(self, syn: Syn, header: bytes) -> None:
+        with self._handshake_lock:
+            is_new = syn not in self._is_admitted_by_syn
+            is_admitted = self._is_admitted_by_syn.setdefault(syn, False)
+
+        if is_admitted:  # the listener's queue was full, or its answer is on the way
+            handshakes.admit(self._syn_socket, syn, header)
+        elif is_new:
+            self._free_handshakes.acquire()
+            threading.Thread(
+                target=self._run_handshake, args=(syn, header), name="handshake", daemon=True
+            ).start()
+
+    def _run_handshake(self, syn: Syn, header: bytes) -> None:
+        try:
+            with contextlib.suppress(OSError):  # the sandbox may have ended
+                self._answer_syn(syn, header)
+        finally:
+            with self._handshake_lock:
+                # The program's next SYN is decided again: the host or the rules may have changed.
+                if not self._is_admitted_by_syn.get(syn):
+                    self._is_admitted_by_syn.pop(syn, None)
+            self._pause()
+            self._free_handshakes.release()
+
+    def _answer_syn(self, syn: Syn, header: bytes) -> None:
+        """Admit a SYN, reject it, or leave it without an answer. Raises OSError."""
+        address, port = syn.destination
+        is_allowed = self._allows(Destination(address, port, address))
+        try:
+            with self._limits.reserve_connection():
+                upstream, destination = self._connect(address, port)
+                self._hand_over(_Offer(upstream, destination, threading.Event()), syn, header)
+        except Unavailable:
+            self._admit(syn, header)  # the proxy reports the shortage, unless it is over by then
+        except Refused as refusal:
+            if not is_allowed and (refusal.is_requested or is_public_address(address)):
+                self._admit(syn, header)  # the proxy reports and resets it, as it does for a name
+                return
+
+            self._on_refusal(refusal)
+            if is_allowed and not refusal.is_timeout:
+                handshakes.reject(self._syn_socket, syn)
+
+    def _hand_over(self, offer: _Offer, syn: Syn, header: bytes) -> None:
+        """Admit a SYN, and close the host's connection unless the proxy takes it. Raises OSError."""
+        key = syn.source, syn.destination
+        with self._handshake_lock:
+            is_offered = self._offers.setdefault(key, offer) is offer
+        if not is_offered:  # the program has abandoned an attempt from the same port
+            offer.upstream.close()
+            self._admit(syn, header)
+            return
+
+        try:
+            self._admit(syn, header)
+            if not self._closed.is_set():
+                SystemClock().wait_event(offer.ended, SETUP_TIMEOUT_SECONDS)
+        finally:
+            with self._handshake_lock:
+                if self._offers.get(key) is offer:
+                    self._offers.pop(key).upstream.close()
+
+    def _admit(self, syn: Syn, header: bytes) -> None:
+        with self._handshake_lock:
+            self._is_admitted_by_syn[syn] = True
+        handshakes.admit(self._syn_socket, syn, header)
+
+    # -- names -------------------------------------------------------------------------------
 
     def _receive_queries(self) -> None:
         with self._dns_socket, contextlib.suppress(OSError):  # the socket was shut down

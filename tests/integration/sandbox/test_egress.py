@@ -36,8 +36,8 @@ class Network:
         self.refusals: queue.SimpleQueue[str] = queue.SimpleQueue()
 
         class AliasProxy(EgressProxy):
-            def _find_host(self, address: str) -> str:
-                return host
+            def _find_upstream(self, client):
+                return self._connect(host, client.getsockname()[1])
 
         self.proxy = AliasProxy(
             socket.create_server((ALIAS, self._port)).detach(),

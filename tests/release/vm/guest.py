@@ -253,19 +253,20 @@ def a_container_and_a_task_of_an_ordinary_user_reach_only_allowed_hosts() -> Non
     hosts = (f"mirror.test:{port}", "127.0.0.1")
     script = (
         f"bash -c 'printf \"GET / HTTP/1.0\\r\\n\\r\\n\" >/dev/tcp/mirror.test/{port} && echo sent';"
-        "getent hosts guest.test || echo refused"
+        "getent hosts guest.test || echo refused;"
+        "timeout 1 bash -c ': </dev/tcp/10.255.255.1/80'; echo $?"
     )
     provider = LinuxSandboxProvider(SandboxSettings(allowed_hosts=hosts), SystemClock())
     with open_runtime(provider) as runtime:
         with contextlib.closing(provider.open(0, MIB, network=True)) as sandbox:
-            assert bash(sandbox, script).out.split() == [b"sent", b"refused"]
+            assert bash(sandbox, script).out.split() == [b"sent", b"refused", b"124"]
             assert site.accept()[0].recv(3) == b"GET"
         with open_container(runtime, memory_bytes=32 * MIB, has_network=True) as container:
             throttle = container.group.network_throttle
             Router(
                 container.router_fds, HostRules(hosts), NetworkRules(), RelayLimits(throttle), print
             )
-            assert run_in_container(container, script) == ["sent", "refused"]
+            assert run_in_container(container, script) == ["sent", "refused", "124"]
             assert site.accept()[0].recv(3) == b"GET"
 
 

@@ -165,7 +165,7 @@ class Container:
                 raise SandboxError(f"The container did not start: {error.message}") from error
         cleanup.callback(response.close)
         self.router_fds = tuple(started.fds)
-        """The TCP listener and the DNS socket of its network, if it has one."""
+        """The sockets for a ``Router``, if it has a network."""
         self._observed_fds = dict(zip(OBSERVED_PATHS, response.fds, strict=True))
         self._free_dev_inodes = os.statvfs(self._observed_fds["/dev"]).f_ffree
         self._kill_detector = KillDetector(Path(f"/proc/self/fd/{self._observed_fds['/proc']}"))

@@ -58,7 +58,9 @@ _MAX_CAPABILITIES = 64
 _CAPSET_HEADER = (0x2008_0522).to_bytes(4, "little") + bytes(4)
 
 
-class _CharPointer(_ctypes._SimpleCData):  # type: ignore[type-arg]  # ctypes is slow to import
+class CharPointer(_ctypes._SimpleCData):  # type: ignore[type-arg]  # ctypes is slow to import
+    """Like ``ctypes.c_char_p``."""
+
     _type_ = "z"
 
 
@@ -302,5 +304,5 @@ def load_filter(filter_fd: int) -> None:
     with open(filter_fd, "rb") as file:
         code = file.read()
     length = (len(code) // _BPF_INSTRUCTION_BYTES).to_bytes(8, "little")
-    sock_fprog = length + bytes(_CharPointer(code))
+    sock_fprog = length + bytes(CharPointer(code))
     call_libc("prctl", _PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, sock_fprog, 0, 0)

@@ -21,8 +21,10 @@ from tests.integration.apps.workspaces.test_containers import (  # noqa: F401 - 
     world,
 )
 from tests.integration.sandbox.test_egress import make_client_hello
+from tests.support.waiting import poll_until
 
 IFF_NOARP = 0x80
+SITE_ADDRESS = "10.1.2.3"
 REQUEST = b"GET / HTTP/1.1\r\nHost: other.test\r\n\r\n"
 EXCHANGE = """
 import socket
@@ -37,17 +39,24 @@ except OSError as error:
 
 
 class Network:
-    """A container that may reach *.site.test on one port. All names under .test lead to that port."""
+    """A container that may reach *.site.test and ``SITE_ADDRESS``, each on one port.
+
+    All names under .test lead to ``site``, and the address leads to ``address_site``.
+    """
 
     def __init__(self, box, monkeypatch, stack):
         self.box = box
         self.site = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         self.site.settimeout(30)
         self.port = self.site.getsockname()[1]
+        self.address_site = stack.enter_context(socket.create_server(("127.0.0.3", 0)))
+        self.address_site.settimeout(30)
         self.lookups: list[str] = []
         look_up = socket.getaddrinfo
 
         def look_up_test_name(host, *arguments, **options):
+            if host[0].isdigit():
+                return look_up("127.0.0.3" if host == SITE_ADDRESS else host, *arguments, **options)
             self.lookups.append(host)
             if host.startswith("absent."):
                 raise socket.gaierror
@@ -55,7 +64,10 @@ class Network:
             return look_up(address, *arguments, **options)
 
         monkeypatch.setattr(socket, "getaddrinfo", look_up_test_name)
-        rules = HostRules([f"*.site.test:{self.port}", "127.0.0.1"])
+        self.address_port = self.address_site.getsockname()[1]
+        addresses = [f"{SITE_ADDRESS}:{self.address_port}", f"127.0.0.3:{self.address_port}"]
+        networks = [SITE_ADDRESS, "127.0.0.1", "127.0.0.3"]
+        rules = HostRules([f"*.site.test:{self.port}", *addresses, *networks])
         self.router = Router(
             box.container.router_fds,
             rules,
@@ -121,10 +133,62 @@ def test_anything_else_fails_at_once_and_the_owner_sees_why(network, host, port,
     assert all(name.endswith(".site.test") for name in network.lookups)
 
 
-def test_a_workspace_whose_owner_has_switched_the_network_off_gets_no_note(network):
+@pytest.mark.parametrize("address", ["10.255.255.1", "169.254.169.254", "192.0.2.1", SITE_ADDRESS])
+def test_a_private_address_that_is_not_allowed_is_silent_and_reported(network, address):
+    code = f"""
+import select, socket, sys
+connection = socket.socket()
+connection.setblocking(False)
+connection.connect_ex(({address!r}, 80))
+sys.stdin.read()
+print(select.select([], [connection], [], 0.1)[1] or "silent")
+"""
+    start = Start(argv=("sh", "-c", python(code)), cwd="/", has_stdin=True)
+    network.box.instance.perform("own", start)
+    poll_until(lambda: network.box.instance._processes["own"]._refused_hosts)
+    network.box.instance.perform("", Control(process="own", closes_stdin=True))
+
+    text, end = network.box.wait("own")
+    assert text.startswith(f"silent\nAccord: a connection was refused. {address}:80 is not allowed")
+    assert end.refused_hosts == (f"{address}:80",)
+
+
+def test_an_allowed_address_is_connected_once_and_carries_any_protocol(network):
+    process = network.send(SITE_ADDRESS, b"ping", network.address_port)
+    with network.address_site.accept()[0] as connection:
+        assert connection.recv(4096) == b"ping"
+        connection.sendall(b"pong")
+    assert network.read_output(process) == "b'pong'"
+
+
+def test_an_allowed_address_with_a_closed_port_refuses_the_connection(network):
+    network.address_site.shutdown(socket.SHUT_RDWR)
+    process = network.send(SITE_ADDRESS, port=network.address_port)
+    assert network.read_output(process) == "ConnectionRefusedError"
+
+
+def test_an_allowed_address_that_does_not_respond_is_silent(network, monkeypatch):
+    monkeypatch.setattr("accord.sandbox.egress.SETUP_TIMEOUT_SECONDS", 0.1)
+    network.address_site.listen(0)
+    with socket.create_connection(network.address_site.getsockname()):  # it fills the site's queue
+        process = network.send(SITE_ADDRESS, b"ping", network.address_port)
+        assert "does not respond" in poll_until(network.list_refusals)[0]
+        monkeypatch.setattr("accord.sandbox.egress.SETUP_TIMEOUT_SECONDS", 30.0)
+        network.address_site.accept()[0].close()
+
+    # The program has noticed nothing, and its repeated SYN now gets through.
+    with network.address_site.accept()[0] as connection:
+        assert connection.recv(4096) == b"ping"
+    assert network.read_output(process) == "b''"
+
+
+@pytest.mark.parametrize(
+    ("host", "error"), [("other.test", "gaierror"), ("10.255.255.1", "ConnectionResetError")]
+)
+def test_a_workspace_whose_owner_has_switched_the_network_off_gets_no_note(network, host, error):
     network.router.restrict(NetworkRules(deny=(ALL_ADDRESSES,)))
-    text, end = network.box.wait(network.send("other.test"))
-    assert (text, end.refused_hosts) == ("gaierror\n", ())
+    text, end = network.box.wait(network.send(host, b""))
+    assert (text, end.refused_hosts) == (f"{error}\n", ())
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,11 @@
-"""Gives a sandbox a network interface whose traffic all ends at two sockets of the executor.
+"""Gives a sandbox a network interface whose traffic all ends at three sockets of the executor.
 
 The interface is one end of a veth pair. The other end is in a network namespace without processes or other
 interfaces, the *router*. It treats every address as its own, and an nftables ``tproxy`` rule hands every TCP
 connection to one listener. No packet is ever forwarded. ``sandbox.router`` serves the sockets.
+
+The kernel would accept each connection at once. So the listener ignores a SYN for a real address, and a raw
+socket passes it to the executor. That sends it again, through the loopback interface, to let it in.
 
 This needs no privileges on the host. It speaks netlink itself, because the host may lack ``ip`` and ``nft``.
 The numbers are from linux/rtnetlink.h, linux/if_link.h and linux/netfilter/nf_tables.h.
@@ -15,6 +18,8 @@ import contextlib
 import os
 import struct
 
+from accord.sandbox.guest.image_init import CharPointer
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -26,6 +31,9 @@ MISSING_NETWORK_MESSAGE = (
 ROUTER_ADDRESS = "198.19.255.1"
 _CONTAINER_ADDRESS = "198.19.255.2"
 """These addresses are reserved for benchmarks (RFC 2544), so no real host has them."""
+_OWN_NETWORK = 0xC612_0000
+_OWN_NETMASK = 0xFFFE_0000
+"""198.18.0.0/15, which has the router's address and the aliases of names."""
 _PREFIX_BITS = 30
 _LISTENER_PORT = 1
 _DNS_PORT = 53
@@ -37,6 +45,21 @@ _CONTAINER_INDEX = 101
 _HARDWARE_ADDRESS = bytes.fromhex("020000000001")
 """Both ends have this address, and so need no ARP, whose table of 1,024 entries all namespaces share."""
 _IP_TRANSPARENT = 19
+
+_SO_ATTACH_FILTER = 26
+_BPF_LOAD_WORD = 0x20
+_BPF_LOAD_HEADER_LENGTH = 0xB1
+_BPF_LOAD_BYTE_AFTER_HEADER = 0x50
+_BPF_AND = 0x54
+_BPF_JUMP_IF_EQUAL = 0x15
+_BPF_RETURN = 0x06
+_SKF_AD_IFINDEX = -0x1000 + 8
+_SKF_NET_OFF = -0x10_0000
+_IP_DESTINATION_OFFSET = 16
+_TCP_FLAGS_OFFSET = 13
+_TCP_SYN = 0x02
+_TCP_ACK = 0x10
+_WHOLE_PACKET = -1
 
 _NETLINK_ROUTE = 0
 _NETLINK_NETFILTER = 12
@@ -101,10 +124,15 @@ class RouterNamespace:
         self._listener.listen(_BACKLOG)
         self._resolver = _socket.socket(type=_socket.SOCK_DGRAM)
 
+        self._syn_socket = _socket.socket(type=_socket.SOCK_RAW, proto=_socket.IPPROTO_TCP)
+        self._syn_socket.setsockopt(_socket.SOL_IP, _socket.IP_HDRINCL, 1)
+        _filter_syns(self._syn_socket, held_bytes=_WHOLE_PACKET, other_bytes=0)
+        _filter_syns(self._listener, held_bytes=0, other_bytes=_WHOLE_PACKET)
+
     def connect(self) -> list[int]:
         """Link the caller's present network namespace to the router. Raises OSError.
 
-        Return the TCP listener and the DNS socket, which keep the router alive.
+        Return the TCP listener, the DNS socket and the raw socket, which keep the router alive.
         """
         self._disable_ipv6()
         peer = _describe_end(_CONTAINER_INDEX) + _attribute(_IFLA_IFNAME, b"eth0\0")
@@ -122,7 +150,7 @@ class RouterNamespace:
             gateway = _attribute(_RTA_GATEWAY, _socket.inet_aton(ROUTER_ADDRESS))
             _add_default_route(netlink, _RTN_UNICAST, _RT_SCOPE_UNIVERSE, gateway)
         self._resolver.bind((ROUTER_ADDRESS.encode(), _DNS_PORT))
-        return [self._listener.detach(), self._resolver.detach()]
+        return [self._listener.detach(), self._resolver.detach(), self._syn_socket.detach()]
 
     def _disable_ipv6(self) -> None:
         """Keep IPv6 off new interfaces. Programs could fill the host's table of neighbors through it."""
@@ -132,6 +160,32 @@ class RouterNamespace:
     def _switch_on(self, setting: str) -> None:
         with open(f"{self._proc_dir}/sys/net/{setting}", "wb") as file:
             file.write(b"1")
+
+
+def _filter_syns(sock: _socket.socket, *, held_bytes: int, other_bytes: int) -> None:
+    """Set how much a socket receives of the sandbox's SYNs for real addresses, and of other packets.
+
+    The filter is classic BPF (linux/filter.h). A jump counts the instructions that it skips if its
+    condition is true, and if it is false.
+    """
+    instructions = [
+        (_BPF_LOAD_WORD, 0, 0, _SKF_AD_IFINDEX),
+        (_BPF_JUMP_IF_EQUAL, 8, 0, _LOOPBACK_INDEX),
+        (_BPF_LOAD_WORD, 0, 0, _SKF_NET_OFF + _IP_DESTINATION_OFFSET),
+        (_BPF_AND, 0, 0, _OWN_NETMASK),
+        (_BPF_JUMP_IF_EQUAL, 5, 0, _OWN_NETWORK),
+        (_BPF_LOAD_HEADER_LENGTH, 0, 0, _SKF_NET_OFF),
+        (_BPF_LOAD_BYTE_AFTER_HEADER, 0, 0, _SKF_NET_OFF + _TCP_FLAGS_OFFSET),
+        (_BPF_AND, 0, 0, _TCP_SYN | _TCP_ACK),
+        (_BPF_JUMP_IF_EQUAL, 0, 1, _TCP_SYN),
+        (_BPF_RETURN, 0, 0, held_bytes),
+        (_BPF_RETURN, 0, 0, other_bytes),
+    ]
+    code = b"".join(
+        struct.pack("HBBI", *fields, operand & 0xFFFF_FFFF) for *fields, operand in instructions
+    )
+    program = struct.pack("H0P", len(instructions)) + bytes(CharPointer(code))  # struct sock_fprog
+    sock.setsockopt(_socket.SOL_SOCKET, _SO_ATTACH_FILTER, program)
 
 
 def _describe_link(index: int, flags: int) -> bytes:
