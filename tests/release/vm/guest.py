@@ -214,6 +214,19 @@ def a_workspace_of_an_ordinary_user_has_users_limits_and_a_freezer() -> None:
 
 
 @case
+def java_finds_the_limits_of_a_workspace() -> None:
+    log_in()
+    script = "java -XshowSettings:system -XX:+UseG1GC -Xlog:gc+init --version 2>&1"
+    with (
+        open_runtime() as runtime,
+        open_container(runtime, memory_bytes=128 * MIB, cores=[0]) as container,
+    ):
+        output = " ".join(run_in_container(container, script))
+    for expected in ("Provider: cgroupv2", "CPU Quota: 100000us", "Memory: 136M"):
+        assert expected in output, output
+
+
+@case
 def overcommitted_workspaces_are_lost_at_their_common_limit() -> None:
     enter_service("overcommitted", "-pDelegate=yes")
     hold = "dd if=/dev/zero count=1 bs={}M 2>/dev/null | (head -c1; exec sleep 9000 >&-) &"

@@ -620,6 +620,19 @@ def test_code_contexts_are_limited_and_listed_without_their_variables(box, monke
         box.instance.perform("second", start)
 
 
+@pytest.mark.requires("java")
+def test_java_finds_the_limits_of_memory_and_cpus(create):
+    box = create(cores=[0])
+    if not box.container.has_cgroup:
+        pytest.skip("The limits are not in a cgroup.")
+    output = box.run(
+        "java -XX:+UseG1GC -Xlog:gc+init --version; find /sys/fs/cgroup -path '*/cpuset/*' -type d"
+    )
+    assert "Memory: 136M" in output
+    assert " 1 available" in output
+    assert "cpuset/" not in output  # the cgroups of others
+
+
 def test_a_command_whose_child_keeps_its_output_open_still_counts(box, monkeypatch):
     monkeypatch.setattr("accord.apps.workspaces.executor.instance._MAX_PROCESSES", 1)
     monkeypatch.setattr("accord.apps.workspaces.executor.process._OUTPUT_GRACE_SECONDS", 0.1)

@@ -93,6 +93,7 @@ _VISIBLE_SYS_PATHS = (
     "/sys/kernel/mm/transparent_hugepage",
 )
 """The parts of /sys that programs read. The rest describes the host, including other users' volumes."""
+_CPUSET_FILES = ("cpuset.cpus", "cpuset.mems", "cpuset.effective_cpus", "cpuset.effective_mems")
 _BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
 _DEFAULT_DIRECTORIES = {"/tmp": 0o1777, "/var/tmp": 0o1777, "/run": 0o755, "/root": 0o700}
 _DEFAULT_FILES = {
@@ -368,9 +369,27 @@ def _mount_sys(*, has_cgroup: bool) -> None:
             for names in hierarchies:
                 if {"memory", "pids", "cpu", "cpuacct"}.intersection(names.split(",")):
                     mount("cgroup", f"{_ROOT}/sys/fs/cgroup/{names}", names, read_only)
+                elif "cpuset" in names.split(","):
+                    _mount_cpuset(names)
         else:
             mount("cgroup2", f"{_ROOT}/sys/fs/cgroup", flags=read_only)
     restrict_mounts(f"{_ROOT}/sys", is_read_only=True)
+
+
+def _mount_cpuset(names: str) -> None:
+    """Mount the cpuset hierarchy of cgroup v1. Java ignores all limits unless it is among the mounts.
+
+    The container shares this cgroup with the executor, and its children may be anybody's. So it is
+    covered with a copy of the files that runtimes read.
+    """
+    target = f"{_ROOT}/sys/fs/cgroup/{names}"
+    mount("cgroup", target, names, _DATA_ONLY | _MS_RDONLY)
+    paths = [f"{target}/{name}" for name in _CPUSET_FILES]
+    texts = {path: read_file(path) for path in paths if find_mode(path)}
+
+    mount("tmpfs", target, "mode=755")
+    for path, text in texts.items():
+        write_file(path, text)
 
 
 def _protect_kernel_files() -> None:
