@@ -107,6 +107,8 @@ class ThriftService(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     The number of values in a request is limited (``rpc.codec.BASE_VALUE_ALLOWANCE``). Each type
     maps to how many more it may contain.
     """
+    max_bytes_by_document: Mapping[type, int] = {}
+    """The size limits of those that may exceed ``rpc.codec.MAX_DOCUMENT_BYTES``."""
     response_documents: Sequence[type] = ()
     """Result types that travel as msgpack."""
 

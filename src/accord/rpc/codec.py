@@ -194,7 +194,8 @@ def load_service(service: ThriftService) -> Any:
     call.
     """
     for type_, extra_values in service.request_documents.items():
-        _codecs[type_] = _document_codec(type_, BASE_VALUE_ALLOWANCE + extra_values)
+        max_bytes = service.max_bytes_by_document.get(type_, MAX_DOCUMENT_BYTES)
+        _codecs[type_] = _document_codec(type_, BASE_VALUE_ALLOWANCE + extra_values, max_bytes)
     for type_ in service.response_documents:
         _codecs[type_] = _document_codec(type_)
     definition = THRIFT_MODULE if service.path == THRIFT_PATH else thriftpy2.load(str(service.path))
@@ -302,7 +303,9 @@ def _enum_codec(type_: type[enum.Enum], type_id: int) -> TypeCodec:
     return binary.number_codec(type_id, from_wire, numbers.__getitem__)
 
 
-def _document_codec(type_: Any, allowance: int = 0) -> TypeCodec:
+def _document_codec(
+    type_: Any, allowance: int = 0, max_bytes: int = MAX_DOCUMENT_BYTES
+) -> TypeCodec:
     """Return the codec of a MessagePack document. Its size and value count are limited unless
     ``allowance`` is 0.
     """
@@ -315,11 +318,11 @@ def _document_codec(type_: Any, allowance: int = 0) -> TypeCodec:
             raise Invalid(f"A string of the {type_.__name__} is not valid Unicode.") from error
         except OverflowError as error:
             raise Invalid(f"A number of the {type_.__name__} has over 64 bits.") from error
-        if allowance and len(data) > MAX_DOCUMENT_BYTES:
+        if allowance and len(data) > max_bytes:
             raise TooLarge(
-                f"This {type_.__name__} is larger than {format_size(MAX_DOCUMENT_BYTES)}. "
+                f"This {type_.__name__} is larger than {format_size(max_bytes)}. "
                 "Put large files into blobs.",
-                limit=MAX_DOCUMENT_BYTES,
+                limit=max_bytes,
             )
         return data
 
@@ -331,9 +334,7 @@ def _document_codec(type_: Any, allowance: int = 0) -> TypeCodec:
         except Corrupt as error:
             raise BadValue(error.message) from error
 
-    return binary.string_codec(
-        from_wire, to_wire, MAX_DOCUMENT_BYTES if allowance else MAX_FRAME_BYTES
-    )
+    return binary.string_codec(from_wire, to_wire, max_bytes if allowance else MAX_FRAME_BYTES)
 
 
 def _finished_from_fields(*fields: Any) -> FinishedReplica:

@@ -8,6 +8,7 @@ from typing import Protocol
 from accord.apps.workspaces.grants import Grant, Grants, SignedAddress
 from accord.apps.workspaces.model import DeadlineChange, Snapshot, Snapshots, Workspace, Workspaces
 from accord.apps.workspaces.protocol import (
+    MAX_CALL_BYTES,
     Call,
     Calls,
     Host,
@@ -51,6 +52,7 @@ SERVICE = ThriftService(
         ),
         50_000,
     ),
+    max_bytes_by_document=dict.fromkeys((Call, Reply), MAX_CALL_BYTES),
     response_documents=(Grants, Workspaces, Snapshots, Calls, Hosts, Leases, Placement),
 )
 _OWN_EXECUTORS = JUDICATORS | Callers.EXECUTOR

@@ -16,12 +16,15 @@ from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from accord.apps.workspaces import protocol
 from accord.apps.workspaces.interface import SERVICE, RelayCalls, WorkspaceCalls
 from accord.apps.workspaces.model import DeadlineChange, Workspace
 from accord.apps.workspaces.protocol import (
     MAX_CHUNK_BYTES,
+    MAX_COMMAND_BYTES,
+    MAX_TEXT_CHARS,
     Call,
     CallState,
     Control,
@@ -68,6 +71,10 @@ _TRANSFER_POLL_SECONDS = 0.05
 _INPUT_TURN_TIMEOUT_SECONDS = 300.0
 _MAX_ARGUMENT_BYTES = 128 << 10
 """Linux's limit on one argument of a program (MAX_ARG_STRLEN), including the final NUL."""
+_ARGUMENT_OVERHEAD_BYTES = 9
+"""Linux also counts the final NUL of an argument or a variable, and the pointer to it."""
+_MAX_CWD_CHARS = 4096
+"""Linux's limit on a path (PATH_MAX)."""
 _SIZE_DIGITS = 20
 _READING_HELPERS = ("read", "stat", "list", "pack")
 _ERRORS_BY_ERRNO: dict[int, type[AccordError]] = {
@@ -348,18 +355,10 @@ class Session:
         user: str = "",
         **options: Any,
     ) -> ProcessInfo:
-        """Start a command. ``options`` are fields of ``Start``."""
+        """Start a command. ``options`` are fields of ``Start``. Raises Invalid if it is too large."""
         start = Start(argv=(*argv,), cwd=self.resolve(cwd or "."), env=env, user=user, **options)
-        check_variables(start.env)
-        if any("\0" in argument for argument in start.argv):
-            raise Invalid("A command must not contain a NUL byte.", field="command")
-        if any(len(word.encode(errors="replace")) >= _MAX_ARGUMENT_BYTES for word in start.argv):
-            raise Invalid(
-                f"Linux limits a shell command, and any other argument, to {_MAX_ARGUMENT_BYTES >> 10} "
-                "KiB. Write it to a file, and run that.",
-                field="command",
-            )
-        return self.call(start, ProcessInfo)
+        _check_command(start)
+        return self.call(replace(start, text=start.text[:MAX_TEXT_CHARS]), ProcessInfo)
 
     def list_processes(self) -> list[ProcessInfo]:
         """Return the running processes, without their arguments and variables. Raises OverBudget."""
@@ -573,6 +572,32 @@ def split_lines(chunks: Iterable[bytes], payer: str) -> Generator[bytes]:
             with REQUEST_MEMORY.reserve(payer, sum(map(len, lines))):
                 yield from lines or [b""]
             lines.clear()
+
+
+def _check_command(start: Start) -> None:
+    """Raise Invalid if Linux would refuse a command, or if it would not fit into a call."""
+    check_variables(start.env)
+    if any("\0" in argument for argument in start.argv):
+        raise Invalid("A command must not contain a NUL byte.", field="command")
+    if len(start.tag) > MAX_TEXT_CHARS or len(start.user) > MAX_TEXT_CHARS:
+        raise Invalid(f"A tag or a user's name can have {MAX_TEXT_CHARS} characters.")
+    if len(start.cwd) > _MAX_CWD_CHARS:
+        raise Invalid(f"A working directory can have {_MAX_CWD_CHARS} characters.", field="cwd")
+
+    words = [*start.argv, *(f"{name}={value}" for name, value in start.env.items())]
+    sizes = [len(word.encode(errors="replace")) for word in words]
+    if max(sizes, default=0) >= _MAX_ARGUMENT_BYTES:
+        raise Invalid(
+            "Linux limits a shell command, and any other argument or variable, to "
+            f"{_MAX_ARGUMENT_BYTES >> 10} KiB. Write it to a file.",
+            field="command",
+        )
+    if sum(sizes) + _ARGUMENT_OVERHEAD_BYTES * len(sizes) > MAX_COMMAND_BYTES:
+        raise Invalid(
+            f"Linux limits a command's arguments and variables to {MAX_COMMAND_BYTES >> 20} MiB "
+            "in total. Write them to a file.",
+            field="command",
+        )
 
 
 def check_variables(env: Mapping[str, str]) -> None:

@@ -163,7 +163,7 @@ def install(app: Flask) -> None:
     """Register the error handlers on ``app``."""
     app.register_error_handler(AccordError, _handle_accord_error)
     app.register_error_handler(ValidationError, _handle_validation_error)
-    app.register_error_handler(HTTPException, _handle_http_error)
+    app.register_error_handler(HTTPException, handle_http_error)
     app.register_error_handler(Exception, _handle_unexpected_error)
 
 
@@ -220,7 +220,8 @@ def _printable(part: str | int) -> str:
     return str(part).encode("utf-8", "backslashreplace").decode()[:100]
 
 
-def _handle_http_error(error: HTTPException) -> Response:
+def handle_http_error(error: HTTPException) -> Response:
+    """Return the error document for one of Werkzeug's errors."""
     status = error.code or 500
     code = _CODE_BY_STATUS.get(status, error.name.lower().replace(" ", "_"))
     response = error_response(status, code, _http_error_detail(error))

@@ -20,12 +20,14 @@ from accord.core.model.errors import Invalid, SandboxError
 from accord.sandbox.accounting.container_cgroup import ContainerCgroup, open_entry_files
 from accord.sandbox.container.id_ranges import IdRange, map_ids
 from accord.sandbox.container.provider import ContainerHost
-from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
+from accord.sandbox.guest.frames import MAX_FRAME_BYTES, ConnectionBroken, FrameSocket, SandboxFrame
 from accord.sandbox.launch import code_bundle
 from accord.system.syscalls import wait_for_exit
 
 _ZYGOTE_MODULE = "accord.sandbox.guest.container.zygote"
 _ENDED_MESSAGE = "Its sandbox has ended unexpectedly."
+_MAX_ARGUMENTS_BYTES = MAX_FRAME_BYTES - 1024
+"""The rest of a frame is for the request's name."""
 _EXIT_TIMEOUT_SECONDS = 5.0
 _STOP_CHECK_MS = 100
 
@@ -143,11 +145,15 @@ def send_request(
 ) -> SandboxFrame:
     """Send a request to a fork of the zygote or to a container's pid 1, and return the response.
 
-    Raises Invalid if that process refuses the request, JobFailed if it fails, and SandboxError
-    if it has ended.
+    Raises Invalid if the request is too large or that process refuses it, JobFailed if it fails, and
+    SandboxError if it has ended.
     """
+    encoded = json.dumps(arguments, ensure_ascii=False).encode()
+    if len(encoded) > _MAX_ARGUMENTS_BYTES:  # a control character takes six bytes
+        raise Invalid("The request is too large for the container. Write its data to a file.")
+
     try:
-        connection.send(name.encode(), json.dumps(arguments, ensure_ascii=False).encode(), fds=fds)
+        connection.send(name.encode(), encoded, fds=fds)
     except ConnectionBroken as error:
         raise SandboxError(_ENDED_MESSAGE) from error
     if stop is not None:

@@ -307,6 +307,23 @@ def test_a_workspace_with_a_full_disk_goes_on_and_has_room_for_its_tests(client,
     assert workspace.run("rm -f large && head -c 15M /dev/zero > new && cat reward") == "0\n"
 
 
+def test_a_command_runs_if_linux_takes_it_and_otherwise_fails_alone(create):
+    workspace = create()
+    word = "x" * 65536
+
+    def start(argument_count: int, variable_count: int) -> str:
+        command = ["/bin/sh", "-c", "echo $# ${#V0}", "sh", *[word] * argument_count]
+        env = {f"V{number}": word for number in range(variable_count)}
+        return str(workspace.call("POST", "processes", command=command, env=env)["id"])
+
+    # The last request exceeds the gateway's limit on a body too.
+    for counts in ((32, 0), (0, 32), (70, 0)):
+        with pytest.raises(AccordClientError, match="to a file") as raised:
+            start(*counts)
+        assert raised.value.code == "invalid"
+    assert workspace.wait(start(16, 15))[0] == "16 65536\n"
+
+
 @pytest.mark.requires("curl")
 def test_only_allowed_hosts_are_reached_and_only_on_request(client, create, mirror_port):
     def get(host: str) -> str:

@@ -620,6 +620,21 @@ def test_code_contexts_are_limited_and_listed_without_their_variables(box, monke
         box.instance.perform("second", start)
 
 
+def test_large_commands_all_run_and_are_listed_whole_while_there_is_room(box):
+    argv = ("sh", "-c", "sleep 600", *["x" * 65536] * 24)
+    for name in ("first", "second"):
+        box.instance.perform(name, Start(argv=argv, cwd="/"))
+
+    listed = box.instance.perform("", ListProcesses(has_commands=True))
+    assert [info.start.argv for info in listed] == [argv, ("sh",)]
+
+
+def test_a_command_that_exceeds_a_frame_of_the_agent_fails_alone(box):
+    with pytest.raises(Invalid, match="too large"):
+        box.instance.perform("large", Start(argv=("true", *["\1" * 65536] * 24), cwd="/"))
+    assert box.run("echo alive") == "alive\n"
+
+
 @pytest.mark.requires("java")
 def test_java_finds_the_limits_of_memory_and_cpus(create):
     box = create(cores=[0])
