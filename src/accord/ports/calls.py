@@ -136,6 +136,8 @@ class RemoteCall(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     """
     is_multiplexed: bool
     """True if many of these calls share a connection, because they wait without a thread."""
+    affinity: Callable[..., str] | None
+    """Takes the call's arguments, and returns the name of a node. A client prefers that node's judicator."""
     waits: bool
     """True if the last argument, ``wait``, is the seconds for which the judicator may delay its
     response, as in a long poll.
@@ -150,6 +152,7 @@ class _Declaration(msgspec.Struct, frozen=True):
     visibility: Visibility
     needs_leader: Callable[..., bool]
     is_multiplexed: bool
+    affinity: Callable[..., str] | None
 
 
 def rpc(
@@ -159,6 +162,7 @@ def rpc(
     visibility: Visibility,
     needs_leader: Callable[..., bool] = never,
     is_multiplexed: bool = False,
+    affinity: Callable[..., str] | None = None,
 ) -> Callable[[F], F]:
     """Declare a Protocol method as a remote call. The first three have no defaults, so none can fail open.
 
@@ -167,7 +171,7 @@ def rpc(
 
     def declare(method: F) -> F:
         vars(method)["declaration"] = _Declaration(
-            callers, retry, visibility, needs_leader, is_multiplexed
+            callers, retry, visibility, needs_leader, is_multiplexed, affinity
         )
         return abc.abstractmethod(method)
 
@@ -193,6 +197,7 @@ def remote(service: ThriftService) -> Callable[[C], C]:
                 visibility=declaration.visibility,
                 needs_leader=declaration.needs_leader,
                 is_multiplexed=declaration.is_multiplexed,
+                affinity=declaration.affinity,
                 waits=list(inspect.signature(method).parameters)[-1] == "wait",
                 names_caller=list(inspect.signature(method).parameters)[1:2] == ["executor"],
             )

@@ -18,7 +18,7 @@ from cachetools import LRUCache
 
 from accord.core.model.errors import NoResponse, TooLarge, Unavailable
 from accord.core.model.ids import Digest
-from accord.ports.calls import TRY_NEXT_FIELD, Channel, RemoteCall, remote_call_of
+from accord.ports.calls import TRY_NEXT_FIELD, Channel, RemoteCall, never, remote_call_of
 from accord.ports.judicator import ClusterCalls, UploadCalls
 from accord.ports.reports import BlobCalls, Report, ReportCalls, ReportResponse
 from accord.ports.stub import JudicatorStub
@@ -60,6 +60,7 @@ class ThriftChannel(Channel):
         on_failure: called with each address that fails. If given, ``addresses`` sets the order
             of attempts; otherwise the judicator that responded last is tried first.
         leader: returns the leader's address, or None if it is unknown or should not be preferred.
+        addresses_of: returns the addresses in the order that the node with a given name prefers.
         pool: creates the connection pool.
     """
 
@@ -72,11 +73,13 @@ class ThriftChannel(Channel):
         dial: Dialer = PLAINTEXT_DIALER,
         on_failure: Callable[[str], None] | None = None,
         leader: Callable[[], str | None] = lambda: None,
+        addresses_of: Callable[[str], Sequence[str]] | None = None,
         pool: Callable[[int, float, float, Dialer], ConnectionPool] = ConnectionPool,
     ) -> None:
         self._addresses = addresses
         self._on_failure = on_failure
         self._leader = leader
+        self._addresses_of = addresses_of
         self._pool = pool(max_idle, connect_timeout, response_timeout, dial)
         self._last_address = ""
         """The judicator that responded last."""
@@ -210,11 +213,17 @@ class ThriftChannel(Channel):
         failures = []
         hold_seconds = min(max(wait, 0.0), _MAX_HOLD_SECONDS)
         trust_failure = ""
-        addresses = [only] if only else self._candidates()
+        if only:
+            addresses = [only]
+        elif call.affinity and self._addresses_of:
+            addresses = list(self._addresses_of(call.affinity(*arguments)))
+        else:
+            addresses = self._candidates()
         needs_leader = call.needs_leader(*arguments)
         if needs_leader and (leader := self._leader()):
             addresses.sort(key=lambda address: address != leader)
-        is_multiplexed = needs_leader and call.is_multiplexed
+        # A call that needs the leader only in order to wait otherwise reads the store, and so blocks.
+        is_multiplexed = call.is_multiplexed and (needs_leader or call.needs_leader is never)
         for address in addresses:
             try:
                 result = self._pool.call(

@@ -126,7 +126,11 @@ def connect(settings: Settings, **options: Any) -> RemoteJudicator:
     )
     options = {"dial": _dialer_for(settings), **options}
     client = RemoteJudicator.for_addresses(
-        selector.addresses, on_failure=selector.record_failure, leader=selector.leader, **options
+        selector.addresses,
+        on_failure=selector.record_failure,
+        leader=selector.leader,
+        addresses_of=selector.addresses,
+        **options,
     )
     selector.on_departure = client.reset
     return client

@@ -61,9 +61,10 @@ class JudicatorSelector:
         """
         self._loop = BackgroundLoop("judicators", self._refresh_members, clock)
 
-    def addresses(self) -> list[str]:
-        """Return the addresses in the order to try them. Raises Unavailable if the first registry read
-        fails.
+    def addresses(self, node: str | None = None) -> list[str]:
+        """Return the addresses in the order in which this client, or else ``node``, tries them.
+
+        Raises Unavailable if the first registry read fails.
         """
         if not self._members:
             self._update_members(self._registry.judicators())
@@ -71,7 +72,8 @@ class JudicatorSelector:
         with self._lock:
             now = self._clock.monotonic()
             order = sorted(
-                self._members, key=lambda m: (self._eligible_at[m.address] > now, self._rank(m))
+                self._members,
+                key=lambda m: (self._eligible_at[m.address] > now, _rank(node or self._name, m)),
             )
             return [member.address for member in order]
 
@@ -90,10 +92,6 @@ class JudicatorSelector:
 
     def stop(self) -> None:
         self._loop.stop()
-
-    def _rank(self, member: RegisteredJudicator) -> bytes:
-        key = f"{self._name}\n{member.name}".encode()
-        return hashlib.blake2b(key, digest_size=8).digest()
 
     def _jittered_time(self, min_delay: float = 0.0) -> float:
         return self._clock.monotonic() + min_delay + REBALANCE_JITTER_SECONDS * self._ids.jitter()
@@ -118,3 +116,7 @@ class JudicatorSelector:
         for address in departed:
             _log.info("A judicator left", extra={"action": "judicator_left", "address": address})
             self.on_departure(address)
+
+
+def _rank(node: str, member: RegisteredJudicator) -> bytes:
+    return hashlib.blake2b(f"{node}\n{member.name}".encode(), digest_size=8).digest()

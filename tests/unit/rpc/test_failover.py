@@ -57,6 +57,12 @@ def test_clients_spread_over_the_judicators(world):
     assert all(70 <= number <= 130 for number in firsts.values())
 
 
+def test_a_client_knows_which_judicator_another_node_prefers(world):
+    gateway = world.choice("gateway")
+    for name in map(str, range(10)):
+        assert gateway.addresses(name) == world.choice(name).addresses()
+
+
 def test_the_order_stays_while_nothing_happens(world):
     choice = world.choice()
     assert choice.addresses() == choice.addresses() == world.choice().addresses()
