@@ -279,10 +279,6 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 _MAX_HELD_REQUESTS_PER_PROCESS = 1024
-MAX_STREAMS_PER_PROCESS = 1024
-"""The number of long-lived streaming requests to apps that a gateway process serves in addition to
-``gateway.concurrency``.
-"""
 COMPAT_APIS = ("sandboxfusion", "piston", "judge0", "mcp", "e2b")
 
 
@@ -294,6 +290,12 @@ _MAX_DEFAULT_GATEWAY_PROCESSES = 8
 More would not help: a request costs the judicator over an eighth of the CPU time that it costs a
 gateway, so eight gateway processes saturate it.
 """
+_STREAM_DESCRIPTOR_SHARE = 0.8
+_DESCRIPTORS_PER_STREAM = 2
+_STREAM_MEMORY_SHARE = 0.25
+_MEMORY_PER_STREAM_BYTES = 256 << 10
+_MAX_STREAMS_PER_PROCESS = 15_000
+"""Their calls share a connection to a judicator, and must stay below ``rpc.server.MAX_OPEN_CALLS``."""
 _CGROUP_MEMORY_LIMIT_PATHS = (
     "/sys/fs/cgroup/memory.max",
     "/sys/fs/cgroup/memory/memory.limit_in_bytes",
@@ -312,6 +314,28 @@ def default_gateway_processes(cores: int, memory_limit: int = sys.maxsize) -> in
     return max(
         1, min(cores // _CORES_PER_GATEWAY_PROCESS, by_memory, _MAX_DEFAULT_GATEWAY_PROCESSES)
     )
+
+
+def count_streams_per_process(descriptor_limit: int, memory: int, processes: int) -> int:
+    """Return how many streams each process of a gateway serves. ``memory`` is the machine's, in bytes.
+
+    The processes divide the descriptors too, because all streams pass through one proxy.
+
+    >>> count_streams_per_process(20_000, 24 << 30, 1), count_streams_per_process(1 << 19, 1 << 30, 2)
+    (8000, 512)
+    """
+    by_descriptors = _STREAM_DESCRIPTOR_SHARE * descriptor_limit / _DESCRIPTORS_PER_STREAM
+    by_memory = _STREAM_MEMORY_SHARE * memory / _MEMORY_PER_STREAM_BYTES
+    return min(int(min(by_descriptors, by_memory)) // processes, _MAX_STREAMS_PER_PROCESS)
+
+
+@functools.cache
+def _measure_stream_resources() -> tuple[int, int]:
+    """Return the hard limit on a process's file descriptors, and the bytes of this machine's memory."""
+    import resource  # Windows lacks it, and its clients import this module
+
+    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    return resource.getrlimit(resource.RLIMIT_NOFILE)[1], min(memory, _cgroup_memory_limit())
 
 
 def _usable_cores() -> int:
@@ -343,8 +367,8 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     concurrency: int = 500
     """The maximum number of concurrent requests per process. With tokens, one user can keep a fifth of
-    this number open, in all processes together. Beyond the limit, the client with the most connections
-    loses its oldest ones.
+    this number open, in all processes together. Further requests wait for their turn. Requests that
+    wait for a workspace do not count.
     """
     shutdown_delay: float = 0.0
     """Seconds for which the gateway still accepts connections after SIGTERM, while it reports that it is not
@@ -422,6 +446,16 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     def is_remote(self) -> bool:
         """True if other machines can reach the gateway, directly or through a reverse proxy."""
         return bool(self.external_url) or not is_loopback(self.host)
+
+    @property
+    def max_streams(self) -> int:
+        """How many long-lived requests to apps one process serves, in addition to ``concurrency``."""
+        return count_streams_per_process(*_measure_stream_resources(), self.process_count)
+
+    @property
+    def max_open_requests(self) -> int:
+        """How many requests of all kinds one process holds, including those that wait for their turn."""
+        return self.concurrency + self.max_held_requests + self.max_streams
 
     @property
     def max_held_requests(self) -> int:

@@ -25,7 +25,6 @@ from pathlib import Path
 from accord.boot.data_dir import DataLayout
 from accord.boot.process import DRAIN_SIGNAL, ServiceSpec
 from accord.config import (
-    MAX_STREAMS_PER_PROCESS,
     GatewaySettings,
     debug_service_settings,
     format_address,
@@ -48,8 +47,6 @@ _CHUNK_HEADROOM_BYTES = 1 << 20
 """The bytes that are added to the body limit, so that the application, not uWSGI, rejects an
 oversized single chunk.
 """
-_GREENLETS_PER_CONNECTION = 2
-"""Spare greenlets keep accepting while ``gateway.http.slow_clients`` closes excess connections."""
 LAUNCH_ARGS = ("-c", "import sys, pyuwsgi; pyuwsgi.run(sys.argv[1:])")
 
 
@@ -94,7 +91,8 @@ def render_ini(settings: GatewaySettings, *, debug: bool = False) -> str:
         for socket in listen_addresses(listener.host, listener.port)
     ]
     proxy_socket_lines = [f"http-socket = {GATEWAY_SOCKET_NAME}"] if settings.uses_proxy else []
-    greenlets = settings.concurrency * _GREENLETS_PER_CONNECTION
+    # The spare ones keep accepting, so that a request beyond the limit gets a response.
+    greenlets = settings.max_open_requests + 2 * settings.concurrency
     lines = [
         "[uwsgi]",
         "master = true",
@@ -103,7 +101,7 @@ def render_ini(settings: GatewaySettings, *, debug: bool = False) -> str:
         *proxy_socket_lines,
         f"listen = {_listen_backlog()}",
         f"processes = {settings.process_count}",
-        f"gevent = {greenlets + settings.max_held_requests + MAX_STREAMS_PER_PROCESS}",
+        f"gevent = {greenlets}",
         "gevent-monkey-patch = true",
         "lazy-apps = true",
         "need-app = true",
@@ -124,7 +122,7 @@ def render_ini(settings: GatewaySettings, *, debug: bool = False) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _listen_backlog(preferred: int = 1024) -> int:
+def _listen_backlog(preferred: int = 4096) -> int:
     """Return the listen backlog. uWSGI refuses to start if it exceeds the kernel's limit."""
     somaxconn = int(Path("/proc/sys/net/core/somaxconn").read_text(encoding="ascii"))
     return min(preferred, somaxconn)

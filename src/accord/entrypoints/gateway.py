@@ -37,6 +37,7 @@ def application() -> Any:
     from functools import partial
     from pathlib import Path
 
+    import gevent
     import uwsgi
 
     from accord.boot.uwsgi import STOPPING_FILE_NAME
@@ -46,11 +47,12 @@ def application() -> Any:
     from accord.gateway.app import PortRouter, make_app
     from accord.gateway.http.auth import needs_tokens
     from accord.gateway.http.chunking import send_streams_in_chunks
-    from accord.gateway.http.fairness import admission
+    from accord.gateway.http.fairness import IS_OVERLOADED_KEY, RequestQueue, admission
     from accord.gateway.http.slow_clients import (
+        ARRIVED_AT_KEY,
         IS_DISCONNECTED_KEY,
-        IS_EVICTED_KEY,
         IS_STOPPING_KEY,
+        LIFT_AUTH_TIMEOUT_KEY,
         MARK_AUTHENTICATED_KEY,
         MARK_STREAM_KEY,
         WAIT_WRITABLE_KEY,
@@ -81,8 +83,10 @@ def application() -> Any:
     if settings.gateway.uses_proxy:
         app = partial(send_streams_in_chunks, app)
     ports = [settings.gateway.port, *([debug.port] if debug else [])]
-    reaper = SlowClientReaper(ports, settings.gateway.concurrency, SystemClock())
-    BackgroundLoop("reaper", reaper.step, SystemClock()).start()
+    clock = SystemClock()
+    reaper = SlowClientReaper(ports, settings.gateway.concurrency, clock)
+    BackgroundLoop("reaper", reaper.step, clock).start()
+    queue = RequestQueue(settings.gateway.concurrency, settings.gateway.max_open_requests)
     gc.freeze()  # objects loaded so far are permanent, and scanning them is slow
     gc.set_threshold(50_000, 20, 100)
     gc.enable()
@@ -97,25 +101,35 @@ def application() -> Any:
 
     def handle_request(environ: dict[str, Any], start_response: Any) -> Any:
         fd = uwsgi.connection_fd()
+        arrived_at = clock.monotonic()
+        open_request = reaper.add_request(fd)
+        gevent.getcurrent().rawlink(lambda _: reaper.remove_request(open_request))
+
         credential = environ.get("HTTP_AUTHORIZATION") or environ.get("HTTP_COOKIE", "")
         host = (uses_proxy and proxied_client_host(fd)) or environ.get("REMOTE_ADDR", "")
+        free_slot = None
         if multi_user:
-            admission.wait_for_turn(credential, host)
+            client = admission.identify_client(credential, host)
+            # A refusal must not wait, or the refused requests could take all of uWSGI's slots.
+            free_slot = queue.enter(client, partial(admission.wait_for_turn, client))
             if is_disconnected(fd):  # the client disconnected while it was queued
                 return []
+        open_request.start_auth_timeout()
 
         def on_authenticated(user: str) -> None:
-            reaper.mark_authenticated(fd, user)
+            open_request.lift_auth_timeout()
             if multi_user:
-                admission.mark_valid(credential)
+                admission.mark_valid(credential, user)
 
         connection = {
             "REMOTE_ADDR": host,
+            ARRIVED_AT_KEY: arrived_at,
+            IS_OVERLOADED_KEY: multi_user and free_slot is None,
             MARK_AUTHENTICATED_KEY: on_authenticated,
-            MARK_STREAM_KEY: partial(reaper.mark_stream, fd),
+            LIFT_AUTH_TIMEOUT_KEY: open_request.lift_auth_timeout,
+            MARK_STREAM_KEY: free_slot or (lambda: None),
             IS_DISCONNECTED_KEY: partial(is_disconnected, fd),
             WAIT_WRITABLE_KEY: partial(wait_writable, fd),
-            IS_EVICTED_KEY: partial(reaper.is_evicted, fd),
             IS_STOPPING_KEY: is_stopping,
         }
         return app(environ | connection, start_response)

@@ -68,11 +68,11 @@ import gevent
 from accord.gateway.http.fairness import admission
 
 answered = []
-admission.mark_valid("mallory")
-admission.mark_valid("bob")
+admission.mark_valid("mallory", "mallory")
+admission.mark_valid("bob", "bob")
 
 def request(who):
-    admission.wait_for_turn(who, "host")
+    admission.wait_for_turn(admission.identify_client(who, "host"))
     answered.append(who)
 
 came = []

@@ -15,7 +15,7 @@ from accord.core.model.errors import AlreadyDone
 from accord.core.model.task import Task
 from accord.gateway.api.intake.uploads import idempotency_key
 from accord.gateway.http.auth import current_caller, current_services
-from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY, IS_EVICTED_KEY
+from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 from accord.tls.credentials import PROXY_KEY_PREFIX
 
 DISCONNECT_CHECK_SECONDS = 2.0
@@ -36,19 +36,13 @@ def check_client_connected(task: Task, *, ignore_key: bool = False) -> None:
     """Raise GatewayTimeout if the client has disconnected.
 
     The task is then cancelled, unless a retry with the same idempotency key may still ask for its
-    result. With ``ignore_key``, it is cancelled unless the gateway itself has closed the connection.
+    result. With ``ignore_key``, it is cancelled in any case.
     """
     if not is_client_disconnected():
         return
-    may_be_retried = _is_evicted() if ignore_key else _may_be_retried(task)
-    if not may_be_retried:
+    if ignore_key or not _may_be_retried(task):
         cancel_unless_done(task)
     raise GatewayTimeout("The client disconnected before the program was done.")
-
-
-def _is_evicted() -> bool:
-    """Return whether the gateway itself has closed the connection, so that the client will retry."""
-    return bool(request.environ.get(IS_EVICTED_KEY, lambda: False)())
 
 
 def _may_be_retried(task: Task) -> bool:
@@ -56,8 +50,5 @@ def _may_be_retried(task: Task) -> bool:
     # The task was submitted without the key, as by the Judge0 API, so a retry could not find it.
     if key is None or not (task.key or task.retry_of):
         return False
-    # Accord's reverse proxy made this key. It retries only if the gateway closed the connection,
-    # and disconnects by itself only after its own client has left.
-    if key.startswith(PROXY_KEY_PREFIX):
-        return _is_evicted()
-    return True
+    # Accord's reverse proxy makes such keys. It disconnects only after its own client has left.
+    return not key.startswith(PROXY_KEY_PREFIX)

@@ -4,17 +4,25 @@ from __future__ import annotations
 
 import functools
 import threading
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from typing import Any, TypeVar
 
 import gevent
 from cachetools import LRUCache
-from flask import current_app, g, has_app_context
+from flask import current_app, g, has_app_context, request
 from gevent import monkey, threadpool
+from werkzeug.exceptions import TooManyRequests
+
+from accord.gateway.proxy.fair_slots import FairSlots
 
 T = TypeVar("T")
 
+IS_OVERLOADED_KEY = "accord.is_overloaded"
+"""The WSGI environ key that is true if the request has found no room in the ``RequestQueue``."""
+_RETRY_AFTER_SECONDS = 2
+_GUARANTEED_SHARE_DIVISOR = 4
+"""A client below this part of ``gateway.concurrency`` never waits. That exceeds a user's long polls."""
 _IDLE_PRIORITY = 2
 """libev's highest priority: the event loop polls for I/O exactly once, however busy it is."""
 _QUIET_ITERATIONS = 3
@@ -54,19 +62,18 @@ class FairAdmission:
         """Returns the number of connections that have not been accepted yet."""
         self._arrivals = 0
         self._queue_drained: threading.Event | None = None
-        self._valid_secrets: LRUCache[str, None] = LRUCache(_MAX_KNOWN_SECRETS)
+        self._users_by_secret: LRUCache[str, str] = LRUCache(_MAX_KNOWN_SECRETS)
         self._turn_locks: defaultdict[int, threading.Lock] = defaultdict(threading.Lock)
 
-    def wait_for_turn(self, secret: str, host: str) -> None:
-        """Block until it is this request's turn.
+    def identify_client(self, secret: str, host: str) -> str:
+        """Return the name of a request's user if its token is known to be valid, or else one for its host."""
+        return self._users_by_secret.get(secret) or f"{host} {bool(secret)}"
 
-        Clients take turns, one request each. A client is identified by its token if that is known
-        to be valid, and otherwise by its host.
-        """
+    def wait_for_turn(self, client: str) -> None:
+        """Block until it is this request's turn. Clients take turns, one request each."""
         self._arrivals += 1
         self._drain_accept_queue()
-        client_key = secret if secret in self._valid_secrets else f"{host} {bool(secret)}"
-        with self._turn_locks[hash(client_key) % _LOCK_STRIPES]:
+        with self._turn_locks[hash(client) % _LOCK_STRIPES]:
             gevent.idle(_IDLE_PRIORITY)
 
     def admit_queued(self) -> None:
@@ -93,12 +100,62 @@ class FairAdmission:
             self._queue_drained.set()
             self._queue_drained = None
 
-    def mark_valid(self, secret: str) -> None:
-        """Record that a token is valid, so that its requests are scheduled as a client of their own."""
-        self._valid_secrets[secret] = None
+    def mark_valid(self, secret: str, user: str) -> None:
+        """Record that a token is valid, so that its requests are scheduled as its user's."""
+        if secret:
+            self._users_by_secret[secret] = user
 
 
 admission = FairAdmission()
+
+
+class RequestQueue:
+    """Lets ``concurrency`` requests be served at once. The others wait, fairly between clients.
+
+    ``max_open`` limits all requests, including streams. Those of one client that are not streams may take
+    half of the room that the rest leave, so another client always finds some.
+    """
+
+    def __init__(self, concurrency: int, max_open: int) -> None:
+        self._slots = FairSlots(concurrency, max(1, concurrency // _GUARANTEED_SHARE_DIVISOR))
+        self._free_count = max_open
+        self._count_by_client: Counter[str] = Counter()
+
+    def enter(self, client: str, wait_for_turn: Callable[[], None]) -> Callable[[], None] | None:
+        """Call ``wait_for_turn``, and wait for a slot, which the current greenlet keeps until it ends.
+
+        Returns None at once if there is no room. Otherwise the result frees the slot early, for a request
+        that has become a stream.
+        """
+        if self._count_by_client[client] >= self._free_count:
+            return None
+        self._free_count -= 1
+        self._count_by_client[client] += 1
+        wait_for_turn()
+        self._slots.acquire(client)
+
+        @functools.cache  # it must have an effect only once
+        def free_slot() -> None:
+            self._slots.release(client)
+            self._count_by_client[client] -= 1
+            if not self._count_by_client[client]:
+                del self._count_by_client[client]
+
+        def leave(_greenlet: object) -> None:
+            free_slot()
+            self._free_count += 1
+
+        gevent.getcurrent().rawlink(leave)
+        return free_slot
+
+
+def refuse_if_overloaded() -> None:
+    """Raise TooManyRequests if the current request has found no room. Each API words that in its own way."""
+    if request.environ.get(IS_OVERLOADED_KEY):
+        raise TooManyRequests(
+            "The gateway has too many of your requests. This one has not started. Send it again.",
+            retry_after=_RETRY_AFTER_SECONDS,
+        )
 
 
 def run_in_thread(work: Callable[[], T]) -> T:

@@ -28,6 +28,7 @@ from accord.gateway.http.auth import (
     trade_upload_slot,
 )
 from accord.gateway.http.csrf import SAFE_METHODS, check_csrf
+from accord.gateway.http.fairness import refuse_if_overloaded
 from accord.gateway.http.parsing import (
     check_query,
     has_long_body,
@@ -91,6 +92,7 @@ def _before_request() -> None:
     current_request = unwrap_proxy(request)
     services = unwrap_proxy(current_app).extensions["accord"]
     unwrap_proxy(g).started = services.clock.monotonic()
+    refuse_if_overloaded()
     check_before_status_request(current_request.endpoint, services)
     is_public = current_request.blueprint in unwrap_proxy(current_app).config["PUBLIC_BLUEPRINTS"]
     if not is_public:

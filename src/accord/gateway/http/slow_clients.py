@@ -1,20 +1,21 @@
-"""Closes connections that tie up request slots, such as unfinished requests and unread responses.
+"""Closes connections that tie up request slots without sending a request, or without authenticating.
 
-uWSGI has a fixed number of request slots, and a connection takes one from its first byte. When there are
-more connections than ``gateway.concurrency``, the oldest one of the client that has the most is closed.
+uWSGI has a fixed number of request slots, and a connection takes one from its first byte. When more than
+``gateway.concurrency`` connections have not sent their request yet, the oldest one of the host that has the
+most is closed. ``fairness.RequestQueue`` limits the others, and never closes one.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import select
 import socket
 import stat
 import sys
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Container, Sequence
 from contextlib import suppress
-from pathlib import Path
 
 import msgspec
 from gevent import monkey
@@ -26,21 +27,25 @@ from accord.tls.credentials import PROXY_PEER_PREFIX
 MARK_AUTHENTICATED_KEY = "accord.greet"
 """The WSGI environ key of a function to call with the user name after authentication."""
 MARK_STREAM_KEY = "accord.mark_stream"
-"""The WSGI environ key of a function that exempts the connection from the limit and from its count. The
-caller must keep to ``config.MAX_STREAMS_PER_PROCESS``.
+"""The WSGI environ key of a function that exempts the request from ``gateway.concurrency``. The caller
+must keep to ``GatewaySettings.max_streams``.
 """
+LIFT_AUTH_TIMEOUT_KEY = "accord.lift_auth_timeout"
+"""The WSGI environ key of a function that exempts the request from ``AUTH_TIMEOUT_SECONDS``. The caller must
+not wait for the client before it has authenticated it.
+"""
+ARRIVED_AT_KEY = "accord.arrived_at"
+"""The WSGI environ key of the monotonic time at which the request began to wait for its turn."""
 IS_DISCONNECTED_KEY = "accord.is_disconnected"
 """The WSGI environ key of a function that returns whether the client has disconnected."""
 WAIT_WRITABLE_KEY = "accord.wait_writable"
 """The WSGI environ key of a function that waits, for the given seconds at most, until the client can receive
 more. uWSGI itself closes a connection after a write has stalled for a few seconds.
 """
-IS_EVICTED_KEY = "accord.is_evicted"
-"""The WSGI environ key of a function that returns whether this process has closed the connection."""
 IS_STOPPING_KEY = "accord.is_stopping"
 """The WSGI environ key of a function that returns whether a planned stop of this gateway has begun."""
 AUTH_TIMEOUT_SECONDS = 15.0
-"""A connection that has not authenticated within this time is closed."""
+"""A connection has this long to send its request, and from its turn this long again to authenticate."""
 _POLL_SECONDS = 0.4
 _BUSY_POLL_SECONDS = 0.02
 """The shorter interval between checks after connections were closed, because others may be waiting
@@ -103,34 +108,47 @@ class _Connection(msgspec.Struct, frozen=True):
     first_seen: float
 
 
+class OpenRequest:
+    """A request that has arrived. It has no timeout while it waits for its turn."""
+
+    def __init__(self, fd: int, clock: Clock) -> None:
+        self.fd = fd
+        self.inode = os.fstat(fd).st_ino
+        self.deadline = math.inf
+        self._clock = clock
+
+    def start_auth_timeout(self) -> None:
+        self.deadline = self._clock.monotonic() + AUTH_TIMEOUT_SECONDS
+
+    def lift_auth_timeout(self) -> None:
+        self.deadline = math.inf
+
+
 class SlowClientReaper:
-    """Closes connections that do not authenticate in time, or that exceed the limit.
+    """Closes connections that do not send their request or authenticate in time.
 
     Args:
-        ports: the ports that this process serves.
-        max_connections: how many to keep. uWSGI must have more slots, so that new clients can connect.
+        ports: the TCP ports that this process serves. The proxy passes on only requests that have arrived.
+        max_silent: how many connections without a request to keep.
     """
 
-    def __init__(self, ports: Collection[int], max_connections: int, clock: Clock) -> None:
+    def __init__(self, ports: Collection[int], max_silent: int, clock: Clock) -> None:
         self._ports = ports
-        self._max_connections = max_connections
+        self._max_silent = max_silent
         self._clock = clock
-        self._connections: dict[int, _Connection | None] = {}
-        """This process's sockets, by inode. None for sockets that are not client connections."""
-        self._users: dict[int, str] = {}
-        self._evicted: set[_Connection] = set()
+        self._sockets: dict[int, _Connection | None] = {}
+        """The sockets without a request, by inode. None for those that are not client connections."""
+        self._requests: dict[int, OpenRequest] = {}
+        """The open requests, by file descriptor."""
 
-    def mark_authenticated(self, fd: int, user: str) -> None:
-        """Record the connection's user. An empty name exempts the connection from the limit."""
-        self._users[os.fstat(fd).st_ino] = user
+    def add_request(self, fd: int) -> OpenRequest:
+        """Record that a connection's request has arrived. Call ``remove_request`` when it has ended."""
+        request = self._requests[fd] = OpenRequest(fd, self._clock)
+        return request
 
-    def mark_stream(self, fd: int) -> None:
-        """Exempt a connection from the limit on client connections, and from their count."""
-        self._connections[os.fstat(fd).st_ino] = None
-
-    def is_evicted(self, fd: int) -> bool:
-        """Return whether ``reap`` has closed a connection, whose client may therefore try again."""
-        return self._connections.get(os.fstat(fd).st_ino) in self._evicted
+    def remove_request(self, request: OpenRequest) -> None:
+        if self._requests.get(request.fd) is request:  # the descriptor may have been reused
+            del self._requests[request.fd]
 
     def step(self) -> float:
         """Close expired and excess connections once, and return the seconds until the next check."""
@@ -138,75 +156,68 @@ class SlowClientReaper:
 
     def reap(self) -> int:
         """Close expired and excess connections, and return how many were closed."""
-        sockets = _socket_fds_by_inode()
-        self._connections = {
-            inode: self._connections[inode]
-            if inode in self._connections
-            else self._inspect_socket(fd)
-            for inode, fd in sockets.items()
-        }
-        self._users = {inode: user for inode, user in self._users.items() if inode in sockets}
-        connections = {inode: conn for inode, conn in self._connections.items() if conn}
-        cutoff = self._clock.monotonic() - AUTH_TIMEOUT_SECONDS
-        expired = {
-            inode: conn
-            for inode, conn in connections.items()
-            if conn.first_seen < cutoff and inode not in self._users
-        }
-        evictable = {
-            inode: conn
-            for inode, conn in connections.items()
-            if inode not in expired and self._users.get(inode) != ""
-        }
-        to_close = [
-            *expired.values(),
-            *self._choose_victims(
-                evictable, len(connections) - len(expired) - self._max_connections
-            ),
-        ]
-        self._evicted = self._evicted.intersection(connections.values()).union(to_close)
-        for conn in to_close:
-            _shut_down(conn.fd)
-        if to_close:
+        fds = [*self._list_silent_victims(), *self._take_expired_requests()]
+        for fd in fds:
+            _shut_down(fd)
+        if fds:
             _log.warning(
                 "Closed slow or excess connections",
-                extra={"action": "connections_closed", "count": len(to_close)},
+                extra={"action": "connections_closed", "count": len(fds)},
             )
-        return len(to_close)
+        return len(fds)
+
+    def _list_silent_victims(self) -> list[int]:
+        earlier = self._sockets
+        self._sockets = {
+            inode: earlier[inode] if inode in earlier else self._inspect_socket(fd)
+            for inode, fd in _socket_fds_by_inode(self._requests).items()
+        }
+        excess_count = sum(map(bool, self._sockets.values())) - self._max_silent
+
+        # A connection that is seen for the first time may be part of a burst, and about to be read.
+        known = [conn for inode, conn in self._sockets.items() if conn and inode in earlier]
+        cutoff = self._clock.monotonic() - AUTH_TIMEOUT_SECONDS
+        expired = [conn for conn in known if conn.first_seen < cutoff]
+        others = [conn for conn in known if conn.first_seen >= cutoff]
+        victims = [*expired, *_choose_victims(others, excess_count - len(expired))]
+        return [conn.fd for conn in victims]
+
+    def _take_expired_requests(self) -> list[int]:
+        now = self._clock.monotonic()
+        fds = []
+        for request in [request for request in self._requests.values() if request.deadline < now]:
+            request.lift_auth_timeout()
+            with suppress(OSError):  # it has just ended
+                if os.fstat(request.fd).st_ino == request.inode:
+                    fds.append(request.fd)
+        return fds
 
     def _inspect_socket(self, fd: int) -> _Connection | None:
-        try:
-            with socket.socket(fileno=os.dup(fd)) as sock:
-                peer = sock.getpeername()
-                if host := _host_from_peer_name(peer):
-                    return _Connection(fd, host, self._clock.monotonic())
-                if sock.getsockname()[1] in self._ports:
-                    return _Connection(fd, peer[0], self._clock.monotonic())
-        except (OSError, IndexError):  # listening, not TCP, or already closed
-            pass
+        # OSError: it is listening, or already closed.
+        with suppress(OSError), socket.socket(fileno=os.dup(fd)) as sock:
+            if sock.family != socket.AF_UNIX and sock.getsockname()[1] in self._ports:
+                return _Connection(fd, sock.getpeername()[0], self._clock.monotonic())
         return None
 
-    def _choose_victims(
-        self, connections: Mapping[int, _Connection], count: int
-    ) -> list[_Connection]:
-        """Return up to ``count`` connections, each the oldest of the client that has the most left."""
-        by_client = defaultdict(list)
-        for inode, conn in sorted(
-            connections.items(), key=lambda item: item[1].first_seen, reverse=True
-        ):
-            by_client[self._users.get(inode, f"from {conn.host}")].append(conn)
-        count = min(count, len(connections))
-        return [max(by_client.values(), key=len).pop() for _ in range(count)]
+
+def _choose_victims(connections: Sequence[_Connection], count: int) -> list[_Connection]:
+    """Return up to ``count`` connections, each the oldest of the host that has the most left."""
+    by_host = defaultdict(list)
+    for conn in sorted(connections, key=lambda conn: conn.first_seen, reverse=True):
+        by_host[conn.host].append(conn)
+    count = min(count, len(connections))
+    return [max(by_host.values(), key=len).pop() for _ in range(count)]
 
 
-def _socket_fds_by_inode() -> dict[int, int]:
+def _socket_fds_by_inode(ignored_fds: Container[int] = ()) -> dict[int, int]:
     """List this process's sockets. Unlike descriptors, inodes are not reused soon."""
     fds = {}
-    for entry in Path("/proc/self/fd").iterdir():
-        with suppress(OSError):  # the descriptor was closed just now
-            status = os.fstat(int(entry.name))
-            if stat.S_ISSOCK(status.st_mode):
-                fds[status.st_ino] = int(entry.name)
+    for fd in map(int, os.listdir("/proc/self/fd")):  # noqa: PTH208 - far faster for thousands
+        if fd not in ignored_fds:
+            with suppress(OSError):  # the descriptor was closed just now
+                status = os.fstat(fd)
+                if stat.S_ISSOCK(status.st_mode):
+                    fds[status.st_ino] = fd
     return fds
 
 

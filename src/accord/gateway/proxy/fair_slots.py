@@ -1,4 +1,4 @@
-"""A semaphore that is fair between users. The gateway's reverse proxy limits its requests with it.
+"""A semaphore that is fair between users. The gateway and its reverse proxy limit requests with it.
 
 The semaphore is for gevent greenlets, and is not thread-safe.
 """

@@ -16,6 +16,7 @@ from http import HTTPStatus
 import gevent
 from gevent import socket, ssl
 from gevent.event import Event
+from gevent.lock import Semaphore
 from gevent.pool import Pool
 from gevent.server import StreamServer
 
@@ -48,6 +49,7 @@ _CLOSE_TIMEOUT_SECONDS = 1.0
 _SLOW_CLIENT_BUDGET_BYTES = 512 << 20
 """The memory budget that is shared by all connections that are waiting for their client."""
 _MAX_KEPT_CONNECTIONS = 4096
+_LISTEN_BACKLOG = 4096
 _TCP_KEEPALIVE_SECONDS = 60
 """The idle time before the kernel probes a client. Probes find dead clients, and keep a NAT's entry alive."""
 _CERTIFICATE_POLL_SECONDS = 30.0
@@ -74,6 +76,11 @@ _HEAD_TOO_LARGE_RESPONSE = make_response(
     f"The URL and headers exceed {MAX_HEAD_BYTES >> 10} KiB. Send the data in the body of a POST.\n",
 )
 
+_NO_GATEWAY_RESPONSE = make_response(
+    HTTPStatus.SERVICE_UNAVAILABLE,
+    "The gateway is overloaded or not running, so the request has not started. Send it again.\n",
+).with_header("Retry-After", "2")
+
 _log = logs.get_logger("gateway")
 
 
@@ -98,6 +105,7 @@ class Proxy:
         self._keep_alive = KeepAlive(min(_MAX_KEPT_CONNECTIONS, max_files // 8))
         self._retrier = RequestRetrier(settings.gateway, self._slow_clients, max_files // 4)
         self._handlers = Pool(max_files // 2)  # each has a second connection, to the gateway
+        self._connect_lock = Semaphore()
         self._stop_requested = Event()
 
     def serve(self, hosts: Sequence[str]) -> None:
@@ -132,7 +140,9 @@ class Proxy:
 
     def _listen(self, host: str) -> StreamServer:
         address = host, self._settings.port
-        server = StreamServer(address, self._handle_connection, spawn=self._handlers, backlog=1024)
+        server = StreamServer(
+            address, self._handle_connection, spawn=self._handlers, backlog=_LISTEN_BACKLOG
+        )
         server.start()
         # Accepted sockets inherit these options. Without the first, the second part of a response would
         # wait until the client has acknowledged the first.
@@ -207,12 +217,22 @@ class Proxy:
             and length <= self._settings.max_body_bytes
         )
 
+    def _connect(self, upstream: socket.socket) -> bool:
+        """Connect to the gateway, which may be busy or restarting. Return False after a timeout."""
+        # While the gateway's backlog is full, gevent repeats the attempt without a pause. So one at a time.
+        with suppress(gevent.Timeout), gevent.Timeout(SETUP_TIMEOUT_SECONDS), self._connect_lock:
+            while upstream.connect_ex(GATEWAY_SOCKET_NAME):
+                gevent.sleep(RETRY_DELAY_SECONDS)
+            return True
+        return False
+
     def _forward(self, client: ClientConnection, request: ProxyRequest) -> None:
         """Relay the request and the response at the same time. Raises OSError if the response is cut off."""
         with open_upstream(client.host) as upstream:
-            with self._slow_clients.wait_for_client(client.host, SETUP_TIMEOUT_SECONDS):
-                while upstream.connect_ex(GATEWAY_SOCKET_NAME):  # the gateway may be restarting
-                    gevent.sleep(RETRY_DELAY_SECONDS)
+            if not self._connect(upstream):
+                with self._slow_clients.wait_for_client(client.host, SETUP_TIMEOUT_SECONDS):
+                    client.socket.sendall(client.start_response(request, _NO_GATEWAY_RESPONSE))
+                return
             uploader = gevent.spawn(_relay_request, client, request, upstream)
             gateway = MessageReader(upstream)
             try:

@@ -12,6 +12,7 @@ import pytest
 
 from accord.gateway.http.slow_clients import (
     AUTH_TIMEOUT_SECONDS,
+    OpenRequest,
     SlowClientReaper,
     accept_queue_length,
     is_disconnected,
@@ -29,19 +30,18 @@ class SilentServer:
         self._server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         port = self._server.getsockname()[1]
         self.clock = FakeClock()
-        self.accepted_fds: list[int] = []
+        self.requests: list[OpenRequest] = []
         self.reaper = SlowClientReaper([port], 6, self.clock)
 
-    def connect(self, count: int, user: str | None = None) -> list[socket.socket]:
-        """Connect ``count`` clients in turn; they are anonymous if ``user`` is None."""
-        return [self._client(user) for _ in range(count)]
+    def connect(self, count: int, *, has_request: bool = False) -> list[socket.socket]:
+        """Connect ``count`` clients in turn."""
+        return [self._client(has_request=has_request) for _ in range(count)]
 
-    def _client(self, user: str | None) -> socket.socket:
+    def _client(self, *, has_request: bool) -> socket.socket:
         client = self._stack.enter_context(socket.create_connection(self._server.getsockname()))
         accepted = self._stack.enter_context(self._server.accept()[0])
-        self.accepted_fds.append(accepted.fileno())
-        if user is not None:
-            self.reaper.mark_authenticated(accepted.fileno(), user)
+        if has_request:
+            self.requests.append(self.reaper.add_request(accepted.fileno()))
         self.reaper.reap()
         self.clock.advance(0.1)
         return client
@@ -69,24 +69,27 @@ def _is_closed(client: socket.socket) -> bool:
 def test_oldest_idle_connection_is_evicted(silent_server: SilentServer) -> None:
     silent = silent_server.connect(7)
     assert closed_flags(silent) == [True] + [False] * 6
-    assert [*map(silent_server.reaper.is_evicted, silent_server.accepted_fds)] == closed_flags(
-        silent
-    )
-    assert closed_flags(silent_server.connect(1, "bob")) == [False]
 
 
-def test_only_anonymous_connections_time_out(silent_server: SilentServer) -> None:
-    (anonymous,), (user,), (local,) = (
-        silent_server.connect(1),
-        silent_server.connect(1, "ann"),
-        silent_server.connect(1, ""),
-    )
+def test_a_connection_with_a_request_is_never_evicted(silent_server: SilentServer) -> None:
+    served = silent_server.connect(8, has_request=True)
+    silent_server.connect(8)
+    assert closed_flags(served) == [False] * 8
+
+
+def test_only_silent_and_anonymous_connections_time_out(silent_server: SilentServer) -> None:
+    clients = [*silent_server.connect(1), *silent_server.connect(3, has_request=True)]
+    anonymous, authenticated, _queued = silent_server.requests
+    anonymous.start_auth_timeout()
+    authenticated.start_auth_timeout()
+    authenticated.lift_auth_timeout()
+
     silent_server.clock.advance(AUTH_TIMEOUT_SECONDS - 1)
     silent_server.reaper.reap()
-    assert closed_flags([anonymous, user, local]) == [False] * 3
+    assert closed_flags(clients) == [False] * 4
     silent_server.clock.advance(2)
     silent_server.reaper.reap()
-    assert closed_flags([anonymous, user, local]) == [True, False, False]
+    assert closed_flags(clients) == [True, True, False, False]
 
 
 def test_client_disconnect_is_detected() -> None:
@@ -116,16 +119,6 @@ def test_connections_that_wait_to_be_accepted_are_counted() -> None:
             assert accept_queue_length([server]) == 1
             server.accept()[0].close()
             assert accept_queue_length([server]) == 0
-
-
-def test_user_with_most_connections_loses_the_oldest(silent_server: SilentServer) -> None:
-    bob, ann = silent_server.connect(2, "bob"), silent_server.connect(5, "ann")
-    assert closed_flags(bob) == [False] * 2
-    assert closed_flags(ann) == [True] + [False] * 4
-
-
-def test_local_user_has_no_connection_limit(silent_server: SilentServer) -> None:
-    assert closed_flags(silent_server.connect(8, "")) == [False] * 8
 
 
 def test_other_sockets_of_the_process_are_left_alone(silent_server: SilentServer) -> None:

@@ -18,7 +18,7 @@ from accord.client import Unauthenticated
 from accord.config import COMPAT_APIS
 from accord.core.model.result import CaseResult, ErrorClass, Failure, Verdict
 from accord.core.model.user import Role
-from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY, IS_EVICTED_KEY
+from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 from accord.ports.reports import AssignedReplica
 from accord.tls.credentials import PROXY_KEY_PREFIX
 from tests.support.builders import make_result, make_step_result
@@ -149,35 +149,23 @@ def test_every_synchronous_api_cancels_the_task_of_a_client_that_left(
     assert [task["status"] for task in tasks] == len(bodies) * ["cancelled"]
 
 
-@pytest.mark.parametrize(
-    ("key", "is_evicted", "status"),
-    [
-        ("own", False, "pending"),
-        (PROXY_KEY_PREFIX, True, "pending"),
-        (PROXY_KEY_PREFIX, False, "cancelled"),
-    ],
-)
+@pytest.mark.parametrize(("key", "status"), [("own", "pending"), (PROXY_KEY_PREFIX, "cancelled")])
 def test_abandoned_task_continues_only_if_a_retry_may_join_it(
-    opened: Site, impatient: dict[str, Any], key: str, is_evicted: bool, status: str
+    opened: Site, impatient: dict[str, Any], key: str, status: str
 ) -> None:
     token = opened.token("ann", Role.SUBMITTER)
-    impatient["environ_overrides"][IS_EVICTED_KEY] = lambda: is_evicted
     opened.post("/run_code", json=CODE, token=token, headers={"Idempotency-Key": key}, **impatient)
     assert opened.get("/api/v1/tasks/last", token=token).get_json()["status"] == status
 
 
-@pytest.mark.parametrize(
-    ("user", "is_evicted", "status"),
-    [("ann", False, "cancelled"), ("ann", True, "pending"), ("bob", False, "pending")],
-)
+@pytest.mark.parametrize(("user", "status"), [("ann", "cancelled"), ("bob", "pending")])
 def test_task_is_cancelled_if_its_attached_owner_disconnects(
-    opened: Site, impatient: dict[str, Any], user: str, is_evicted: bool, status: str
+    opened: Site, impatient: dict[str, Any], user: str, status: str
 ) -> None:
     tokens = {name: opened.token(name, Role.SUBMITTER) for name in ("ann", "bob")}
     task = {"language": "python", "source": "pass"}
     headers = {"Idempotency-Key": "own"}
     path = opened.post("/api/v1/tasks", json=task, token=tokens["ann"], headers=headers).location
-    impatient["environ_overrides"][IS_EVICTED_KEY] = lambda: is_evicted
     opened.post(f"{path}/attach?wait=30", token=tokens[user], **impatient)
     assert opened.get(path, token=tokens["ann"]).get_json()["status"] == status
 
