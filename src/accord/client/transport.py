@@ -216,6 +216,8 @@ class Transport:
             _confirmed_urls.add(self.url)
         elif status == 404 or status >= 500:
             raise self._explain_foreign_error(status)
+        if status == 429 and (pause := response.headers.get("Retry-After", "")).isdecimal():
+            document = {"retry_after": int(pause), **document}
         if status != expected:
             raise parse_error(status, document)
 

@@ -33,6 +33,10 @@ _PROGRESS_INTERVAL_SECONDS = 5.0
 _START_SECONDS = 3600.0
 """The timeout for starting a workspace. The first workspace on an executor waits for its image."""
 _READ_SECONDS = 60.0
+LONG_READ_WAIT_SECONDS = 30.0
+"""The longest that a read may wait for output. Long waits cost the server far less than short ones."""
+WAITED_HEADER = "Accord-Waited"
+"""The response header with the seconds for which a request to a process has waited for no outage."""
 _RETRY_DELAYS_SECONDS = (0.5,) * 60
 
 
@@ -73,6 +77,8 @@ class WorkspaceClient:
         self._http = client._http  # The private transport is shared within the client package.
         self._key: str | None = None
         self._extra_seconds = _START_SECONDS
+        self.waited_seconds = 0.0
+        """For a copy with a key: the part of its latest response's delay that no outage has caused."""
 
     def copy_with_key(self, key: str, extra_seconds: float) -> Self:
         """Return a client for one request, which the caller retries itself with this idempotency key.
@@ -111,9 +117,16 @@ class WorkspaceClient:
     def get(self, workspace: str) -> Workspace:
         return Workspace.from_json(self._send("GET", "workspaces", workspace))
 
-    def list_all(self) -> list[Workspace]:
-        """Return the caller's workspaces, the newest first."""
-        return [Workspace.from_json(item) for item in self._send("GET", "workspaces")["items"]]
+    def list_all(self, metadata: Mapping[str, str] = {}) -> list[Workspace]:
+        """Return the caller's workspaces that have this metadata, the newest first."""
+        pairs = [f"{key}:{value}" for key, value in metadata.items()]
+        workspaces: list[Workspace] = []
+        cursor = ""
+        while True:
+            page = self._send("GET", "workspaces", metadata=pairs, cursor=cursor)
+            workspaces += map(Workspace.from_json, page["items"])
+            if not (cursor := page["next"]):
+                return workspaces
 
     def delete(self, workspace: str) -> None:
         self._send("DELETE", "workspaces", workspace)
@@ -196,9 +209,13 @@ class WorkspaceClient:
             workspace=workspace, id=started["id"], pid=started["pid"], first_output=output
         )
 
-    def read(self, process: Process, offset: int) -> Output:
-        """Return the output from an offset on, or none after a few seconds."""
-        return Output.from_json(self._call_process("GET", process, offset=offset))
+    def read(self, process: Process, offset: int, wait: float = LONG_READ_WAIT_SECONDS) -> Output:
+        """Return the output from an offset on, or none after at most ``wait`` seconds."""
+        return Output.from_json(self._call_process("GET", process, offset=offset, wait=wait))
+
+    def shorten_reads(self, process: Process) -> None:
+        """Make the reads that other threads have sent return within a few seconds."""
+        self._call_process("POST", process, shorten_reads=True)
 
     def wait(self, process: Process, write: Callable[[StreamName, bytes], object]) -> End:
         """Pass each piece of a process's output to ``write``, and return how the process has ended."""
@@ -256,6 +273,7 @@ class WorkspaceClient:
             )
         except AccordClientError as error:
             raise refine_error(error) from error.__cause__
+        self.waited_seconds = float(response.headers.get(WAITED_HEADER, 0))
         return json.loads(response.content) if response.content else None
 
 

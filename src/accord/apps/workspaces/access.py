@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from accord.apps.workspaces.call_queue import QueuedChannel
 from accord.apps.workspaces.grants import Grant
 from accord.apps.workspaces.interface import GrantCalls
 from accord.apps.workspaces.settings import WorkspaceSettings
@@ -55,4 +56,4 @@ def issue_grant(workspace_id: str) -> Grant | None:
     if not has_permission(services, source):
         return None
     grant = Grant(source=source, secret=services.ids.random_string())
-    return services.judicator.channel.call(GrantCalls.add_grant, workspace_id, grant)
+    return QueuedChannel(services, workspace_id).call(GrantCalls.add_grant, workspace_id, grant)

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from collections import Counter
-
 from accord.apps.workspaces import api, builds_api, mcp_tools, pages
 from accord.apps.workspaces.e2b import control, sandbox_app
 from accord.apps.workspaces.interface import WorkspaceCalls
-from accord.apps.workspaces.services import describe_state
 from accord.gateway.extension import GatewayExtension, MenuItem
 from accord.gateway.http.auth import current_services
 from accord.metrics import catalog
@@ -15,17 +12,14 @@ from accord.metrics.catalog import MetricSample
 
 
 def _collect_metrics() -> list[MetricSample]:
-    found = current_services().judicator.channel.call(WorkspaceCalls.list_all_workspaces)
-    counts = Counter(describe_state(workspace, found.now) for workspace in found.items)
+    counts = current_services().judicator.channel.call(WorkspaceCalls.count_workspaces)
     return [
         *(
-            MetricSample(catalog.WORKSPACES, counts[state], (state,))
+            MetricSample(catalog.WORKSPACES, counts.by_state.get(state, 0), (state,))
             for state in ("running", "idle", "paused", "lost")
         ),
-        MetricSample(
-            catalog.WORKSPACE_MEMORY, sum(w.setup.memory for w in found.items if w.executor)
-        ),
-        MetricSample(catalog.WORKSPACES_RESTARTED, sum(bool(w.loss_count) for w in found.items)),
+        MetricSample(catalog.WORKSPACE_MEMORY, counts.memory),
+        MetricSample(catalog.WORKSPACES_RESTARTED, counts.restarted),
     ]
 
 

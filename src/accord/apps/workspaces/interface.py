@@ -6,7 +6,15 @@ from pathlib import Path
 from typing import Protocol
 
 from accord.apps.workspaces.grants import Grant, Grants, SignedAddress
-from accord.apps.workspaces.model import DeadlineChange, Snapshot, Snapshots, Workspace, Workspaces
+from accord.apps.workspaces.model import (
+    DeadlineChange,
+    Snapshot,
+    Snapshots,
+    Workspace,
+    WorkspaceCounts,
+    WorkspaceQuery,
+    Workspaces,
+)
 from accord.apps.workspaces.protocol import (
     MAX_CALL_BYTES,
     Call,
@@ -40,6 +48,7 @@ SERVICE = ThriftService(
     request_documents=dict.fromkeys(
         (
             Workspace,
+            WorkspaceQuery,
             DeadlineChange,
             NetworkRules,
             Grant,
@@ -53,7 +62,16 @@ SERVICE = ThriftService(
         50_000,
     ),
     max_bytes_by_document=dict.fromkeys((Call, Reply), MAX_CALL_BYTES),
-    response_documents=(Grants, Workspaces, Snapshots, Calls, Hosts, Leases, Placement),
+    response_documents=(
+        Grants,
+        Workspaces,
+        WorkspaceCounts,
+        Snapshots,
+        Calls,
+        Hosts,
+        Leases,
+        Placement,
+    ),
 )
 _OWN_EXECUTORS = JUDICATORS | Callers.EXECUTOR
 """Only the cluster's own executors run workspaces, because nothing could check a volunteer's results."""
@@ -79,12 +97,12 @@ class WorkspaceCalls(Protocol):
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def list_workspaces(self, user: UserName) -> Workspaces:
-        """Return one user's workspaces."""
+    def list_workspaces(self, query: WorkspaceQuery) -> Workspaces:
+        """Return a page of workspaces."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def list_all_workspaces(self) -> Workspaces:
-        """Return the workspaces of all users; of more than 2,000, those that expire last."""
+    def count_workspaces(self) -> WorkspaceCounts:
+        """Return the totals for the metrics."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def move_workspace_deadline(self, workspace_id: str, deadline: DeadlineChange) -> Workspace:
@@ -187,11 +205,17 @@ class GrantCalls(Protocol):
 class RelayCalls(Protocol):
     """Carries calls from gateways to executors, which open no port."""
 
-    @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
+    @rpc(
+        callers=GATEWAYS,
+        retry=never,
+        visibility=VISIBLE,
+        is_multiplexed=True,
+        affinity=lambda call, _wait: call.executor,
+    )
     def relay_call(self, call: Call, wait: float) -> Reply:
         """Pass a call to its executor, through another judicator if necessary."""
 
-    @rpc(callers=JUDICATORS, retry=never, visibility=HIDDEN)
+    @rpc(callers=JUDICATORS, retry=never, visibility=HIDDEN, is_multiplexed=True)
     def deliver_call(self, call: Call, wait: float) -> Reply:
         """Pass a call to an executor that polls this judicator."""
 

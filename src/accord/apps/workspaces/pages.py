@@ -2,25 +2,28 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, redirect, render_template, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
 from werkzeug.wrappers import Response
 
 from accord.apps.workspaces import services
 from accord.apps.workspaces.api import workspace_out
-from accord.apps.workspaces.interface import WorkspaceCalls
-from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.auth import current_caller
 
 blueprint = Blueprint("workspaces", __name__, url_prefix="/workspaces", template_folder="templates")
+_PAGE_SIZE = 100
 
 
 @blueprint.get("")
 def index() -> str:
     """List the caller's workspaces, or for an administrator everyone's."""
-    if current_caller().admin:
-        found = current_services().judicator.channel.call(WorkspaceCalls.list_all_workspaces).items
-    else:
-        found = tuple(services.list_own_workspaces())
-    return render_template("workspaces.html", workspaces=[*map(workspace_out, found)])
+    page = services.list_workspace_page(
+        request.args.get("cursor", ""), _PAGE_SIZE, has_all_users=current_caller().admin
+    )
+    return render_template(
+        "workspaces.html",
+        workspaces=[*map(workspace_out, page.items)],
+        next=page.next and url_for(".index", cursor=page.next),
+    )
 
 
 @blueprint.get("/<workspace_id>")

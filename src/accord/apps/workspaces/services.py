@@ -10,14 +10,15 @@ import contextlib
 import re
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Literal
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any
 
 from flask import request
 from msgspec.structs import replace
 from werkzeug.exceptions import GatewayTimeout, TooManyRequests
 
 from accord.apps.workspaces import access
+from accord.apps.workspaces.call_queue import QueuedChannel
 from accord.apps.workspaces.image_finder import ImageFinder
 from accord.apps.workspaces.images.references import parse_reference
 from accord.apps.workspaces.interface import WorkspaceCalls
@@ -31,12 +32,14 @@ from accord.apps.workspaces.model import (
     Snapshot,
     Snapshots,
     Workspace,
+    WorkspaceQuery,
+    Workspaces,
     owner_key,
 )
 from accord.apps.workspaces.protocol import Measure, Refresh, Usage
 from accord.apps.workspaces.session import Session, WorkspaceGone, check_variables, shell_argv
+from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.apps.workspaces.waiting_client import WaitingClient
-from accord.config import MAX_STREAMS_PER_PROCESS
 from accord.core.model.errors import Invalid, NotDone, NotFound, NotSupported
 from accord.core.model.ids import UserName
 from accord.core.model.network import ALL_ADDRESSES, NetworkRules
@@ -44,6 +47,7 @@ from accord.core.model.serialization import encode
 from accord.core.model.spec import Environment
 from accord.core.model.units import format_size
 from accord.core.model.user import Role
+from accord.core.scheduling.user_share import count_available
 from accord.gateway.api.abandoned import is_client_disconnected
 from accord.gateway.buffers import REQUEST_MEMORY
 from accord.gateway.http.auth import Services, current_caller, current_services
@@ -61,7 +65,10 @@ MAX_SNAPSHOT_PAGE_SIZE = 1000
 _MAX_METADATA_BYTES = 2048
 _MAX_METADATA_KEYS = 64
 _READY_TIMEOUT_SECONDS = 300.0
-_open_streams: Counter[UserName] = Counter()
+_UNCHARGED_BYTES = 32 << 10
+"""The limit on requests allows each this much for its workspace's record, and again for its body."""
+MAX_WORKSPACE_PAGE_SIZE = 1000
+_open_streams: Counter[str] = Counter()
 _streams_lock = threading.Lock()
 
 
@@ -94,7 +101,9 @@ def fetch_workspace(services: Services, workspace_id: str) -> Workspace:
     """Return a workspace without checking who owns it. Raises WorkspaceGone."""
     try:
         if NAME_PATTERN.fullmatch(workspace_id):
-            return services.judicator.channel.call(WorkspaceCalls.get_workspace, workspace_id)
+            return QueuedChannel(services, workspace_id).call(
+                WorkspaceCalls.get_workspace, workspace_id
+            )
     except NotFound as error:
         raise _describe_missing(workspace_id) from error
     raise _describe_missing(workspace_id)
@@ -107,27 +116,25 @@ def _describe_missing(workspace_id: str) -> WorkspaceGone:
     )
 
 
-def list_own_workspaces() -> Sequence[Workspace]:
-    """Return summaries of the caller's workspaces, the newest first."""
-    channel = current_services().judicator.channel
-    return channel.call(WorkspaceCalls.list_workspaces, current_caller().user).items
-
-
-def describe_state(
-    workspace: Workspace, now: float
-) -> Literal["pulling", "running", "idle", "paused", "lost"]:
-    """Return a workspace's state.
-
-    An ``idle`` one has no sandbox, and its next request starts one. A ``lost`` one has unexpectedly
-    lost processes or files, and must be restored.
-    """
-    if workspace.is_lost:
-        return "lost"
-    if workspace.is_paused(now):
-        return "paused"
-    if workspace.pull_progress:
-        return "pulling"
-    return "running" if workspace.executor else "idle"
+def list_workspace_page(
+    cursor: str,
+    limit: int = MAX_WORKSPACE_PAGE_SIZE,
+    *,
+    metadata: Iterable[tuple[str, str]] = (),
+    is_ascending: bool = False,
+    has_all_users: bool = False,
+) -> Workspaces:
+    """Return summaries of the caller's workspaces, by default the newest first."""
+    user = current_caller().user
+    query = WorkspaceQuery(
+        user=None if has_all_users else user,
+        limit=limit,
+        cursor=cursor,
+        metadata=(*metadata,),
+        is_ascending=is_ascending,
+    )
+    channel = QueuedChannel(current_services(), owner_key(user))
+    return channel.call(WorkspaceCalls.list_workspaces, query)
 
 
 @contextlib.contextmanager
@@ -137,9 +144,12 @@ def hold_stream(user: UserName) -> Iterator[None]:
     Streams have their own limit, so that they do not use up the gateway's capacity for short
     requests. Raises TooManyRequests if the user has too many.
     """
+    settings = current_services().settings
+    capacity = settings.gateway.max_streams
+    user_share = WorkspaceSettings.of(settings).user_share
+
     with _streams_lock:
-        # A user may take at most half of the capacity that other users leave free.
-        if _open_streams[user] >= MAX_STREAMS_PER_PROCESS - _open_streams.total():
+        if count_available(capacity, user_share, _open_streams, user) <= 0:
             raise TooManyRequests(
                 "Too many of your requests to workspaces are open.", retry_after=2
             )
@@ -150,6 +160,13 @@ def hold_stream(user: UserName) -> Iterator[None]:
     finally:
         with _streams_lock:
             _open_streams[user] -= 1
+            if not _open_streams[user]:
+                del _open_streams[user]
+
+
+def reserve_memory(user: UserName, size: int) -> contextlib.ExitStack:
+    """Charge a request's bytes to the user until the result is closed, unless few. Raises OverBudget."""
+    return REQUEST_MEMORY.reserve(user, max(0, size - _UNCHARGED_BYTES))
 
 
 @contextlib.contextmanager
@@ -160,7 +177,7 @@ def hold_session(session: Session) -> Iterator[None]:
     TooManyRequests or OverBudget.
     """
     size = len(encode(session.workspace))
-    with hold_stream(session.payer), REQUEST_MEMORY.reserve(session.payer, size):
+    with hold_stream(session.payer), reserve_memory(session.payer, size):
         yield
 
 
@@ -204,12 +221,12 @@ def create_workspace(
         **fields,
     )
     _check_workspace(workspace, services.settings.caps.memory)
-    created = services.judicator.channel.call(WorkspaceCalls.create_workspace, workspace)
+    created = QueuedChannel(services, workspace.id).call(WorkspaceCalls.create_workspace, workspace)
     session = Session(services, created)
     session.on_pull = on_pull
     with contextlib.ExitStack() as on_failure:
         on_failure.callback(session.delete)
-        with REQUEST_MEMORY.reserve(user, len(encode(created))):
+        with reserve_memory(user, len(encode(created))):
             session.call(Measure(), Usage)
             _run_start_commands(session)
         session.move_deadline(DeadlineChange(seconds=workspace.timeout))
@@ -418,7 +435,7 @@ def capture_setup(session: Session, *, needs_memory: bool) -> Setup:
     Processes and shared memory cannot be copied. If the workspace has any, the result says that it lacks
     them. With ``needs_memory``, this raises NotSupported or NotDone instead.
     """
-    state = describe_state(session.workspace, current_services().clock.now())
+    state = session.workspace.describe_state(current_services().clock.now())
     has_memory = False
     if state == "running":
         usage = session.call(Measure(), Usage)
@@ -491,7 +508,8 @@ def parse_name(text: str) -> tuple[str, tuple[str, ...]]:
 
 def list_snapshots(services: Services, user: UserName, name: str) -> Sequence[Snapshot]:
     """Return summaries of the user's snapshots with this name, the newest first."""
-    return services.judicator.channel.call(WorkspaceCalls.list_snapshots, user, name).items
+    channel = QueuedChannel(services, owner_key(user))
+    return channel.call(WorkspaceCalls.list_snapshots, user, name).items
 
 
 def list_snapshot_page(cursor: str, limit: int, matches: Callable[[Snapshot], bool]) -> Snapshots:

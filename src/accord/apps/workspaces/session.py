@@ -12,6 +12,7 @@ import posixpath
 import signal
 import threading
 from collections.abc import Callable, Generator, Iterable, Mapping
+from concurrent import futures
 from functools import partial
 from typing import Any, TypeVar
 
@@ -19,6 +20,8 @@ import msgspec
 from msgspec.structs import replace
 
 from accord.apps.workspaces import protocol
+from accord.apps.workspaces.call_queue import QueuedChannel
+from accord.apps.workspaces.heartbeats import MIN_PING_INTERVAL_SECONDS, Heartbeats, OutageMeter
 from accord.apps.workspaces.interface import SERVICE, RelayCalls, WorkspaceCalls
 from accord.apps.workspaces.model import DeadlineChange, Workspace
 from accord.apps.workspaces.protocol import (
@@ -53,13 +56,22 @@ from accord.gateway.buffers import REQUEST_MEMORY, Buffer, MemoryBudget, OverBud
 from accord.gateway.http.auth import Services
 from accord.rpc.codec import load_service
 from accord.sandbox.guest.container.faults import MACHINE_ERRNOS
+from accord.system.clock import call_in_thread
 
 load_service(SERVICE)  # at import, so that no request waits for it and no two threads race
 
 T = TypeVar("T")
-_RELAY_WAIT_SECONDS = protocol.READ_WAIT_SECONDS + 1.0
+_REPLY_SECONDS = 1.0
+"""The time for a call's way to the executor and back."""
+_RELAY_WAIT_SECONDS = protocol.READ_WAIT_SECONDS + _REPLY_SECONDS
+_PING_WAIT_SECONDS = 2.0
+_HEARTBEATS = Heartbeats()
+_MAX_SILENT_SECONDS = 2 * protocol.READ_WAIT_SECONDS
+"""A long read ends soon if its executor has been silent for longer, so that the client learns of that."""
 OUTAGE_TIMEOUT_SECONDS = 45.0
 """How long a call waits for a judicator, or for an executor with room."""
+_NO_ROOM_DELAY_FACTOR = 4
+"""Calls that wait for room are repeated less often, because a step may have thousands of them."""
 _MAX_FAILED_STARTS = 3
 """How often a call has its sandbox started, each time on the executor that has failed least recently."""
 _MAX_HELPER_OUTPUT_BYTES = 16 << 20
@@ -117,7 +129,7 @@ class Session:
         """The account under which file operations run, or empty for the workspace's default."""
         self.payer = workspace.user
         """The user toward whose limits the request's memory counts."""
-        self._channel = services.judicator.channel
+        self._channel = QueuedChannel(services, workspace.id)
         self._clock = services.clock
         self._ids = services.ids
         self.generation = generation
@@ -129,6 +141,7 @@ class Session:
         """Called every few seconds while a call waits for the workspace's image. It may raise."""
         self.client: WaitingClient | None = None
         """If there is one, nothing starts after it has stopped waiting."""
+        self.outages = OutageMeter(services.clock)
 
     def call(self, operation: protocol.Operation, result_type: type[T]) -> T:
         """Perform an operation exactly once, or raise."""
@@ -142,6 +155,9 @@ class Session:
             or isinstance(operation, Start)
             or operation == protocol.Checkpoint(merges_all=True)
         )
+        max_wait = _RELAY_WAIT_SECONDS
+        if isinstance(operation, protocol.Read):
+            max_wait = max(max_wait, operation.wait + _REPLY_SECONDS)
 
         backoff = Backoff(self._ids.jitter, 0.02, 0.5)
         deadline = self._clock.monotonic() + OUTAGE_TIMEOUT_SECONDS
@@ -167,7 +183,7 @@ class Session:
                     unsent = self.workspace
                 is_sent = True
                 sent_at = self._clock.monotonic()
-                wait = min(_RELAY_WAIT_SECONDS, client.count_seconds_left() if client else math.inf)
+                wait = min(max_wait, client.count_seconds_left() if client else math.inf)
                 reply = call_in_time(partial(self._relay, call_id, encoded, wait))
             except (ContainerEnded, StorageFull, _Unplaceable):
                 raise
@@ -176,6 +192,8 @@ class Session:
                 may_have_started |= is_sent and error.fields.get("done") == "unknown"
             else:
                 may_have_started |= reply.outcome is not CallState.NOT_STARTED
+                if reply.has_begun or reply.outcome in (CallState.DONE, CallState.FAILED):
+                    self.outages.note_answer()
                 if client and (reply.has_begun or reply.outcome is CallState.DONE):
                     if _is_clients_own(operation):
                         client.note_start(sent_at)
@@ -197,7 +215,10 @@ class Session:
                 failure = self._describe_delay(reply)
 
             is_placed = False
-            self._clock.wait_event(threading.Event(), backoff.next())
+            delay = backoff.next()
+            if isinstance(failure, NoRoom):
+                delay *= _NO_ROOM_DELAY_FACTOR
+            self._clock.wait_event(threading.Event(), delay)
 
         if client is None:
             raise failure
@@ -395,23 +416,65 @@ class Session:
                     pending = pending[MAX_CHUNK_BYTES:]
             self.control(process, data=pending, closes_stdin=closes)
 
-    def read(self, process: str, offset: int) -> Output:
-        """Return a process's output, or none after a few seconds.
+    def read(
+        self,
+        process: str,
+        offset: int,
+        wait: float = protocol.READ_WAIT_SECONDS,
+        should_stop: Callable[[], bool] = lambda: False,
+    ) -> Output:
+        """Return a process's output, or none after at most ``wait`` seconds.
 
-        If the workspace was paused during an empty read, the next one raises.
+        ``should_stop`` is asked every few seconds. If the workspace was paused during an empty read, the
+        next one raises.
         """
+        for output in self._poll_output(process, offset, wait):
+            if output is not None:
+                break
+            if should_stop() or self.outages.count_silent_seconds() > _MAX_SILENT_SECONDS:
+                with contextlib.suppress(AccordError):  # the read itself reports it
+                    self.control(process, shortens_reads=True)
+        return output or Output(chunks=(), next_offset=offset)
+
+    def _poll_output(self, process: str, offset: int, wait: float) -> Generator[Output | None]:
+        """Yield None every few seconds while one read waits, and then its result."""
         if self._was_read_empty:
             self._place()
-        wait = max(0.0, min(protocol.READ_WAIT_SECONDS, self._count_seconds_to_cutoff()))
-        output = self.call(protocol.Read(process=process, offset=offset, wait=wait), Output)
+        wait = max(0.0, min(wait, self._count_seconds_to_cutoff()))
+        read = partial(self.call, protocol.Read(process=process, offset=offset, wait=wait), Output)
+
+        if wait <= protocol.READ_WAIT_SECONDS:
+            output = read()
+        else:
+            reading = call_in_thread(read)
+            interval = protocol.READ_WAIT_SECONDS
+            while not _wait_until_done(reading, interval):
+                if _HEARTBEATS.check(self.workspace.session, self._ping, self._clock):
+                    self.outages.note_answer()
+                    interval = protocol.READ_WAIT_SECONDS
+                else:
+                    interval = MIN_PING_INTERVAL_SECONDS
+                yield None
+            output = reading.result()
+
         self._was_read_empty = not output.chunks and output.end is None
-        return output
+        yield output
+
+    def _ping(self) -> bool:
+        """Return whether the workspace's executor responds."""
+        ping = msgspec.msgpack.encode(protocol.Ping())
+        call = _address(self.workspace, self._ids.random_string(), ping)
+        try:
+            reply = self._channel.call(RelayCalls.relay_call, call, _PING_WAIT_SECONDS)
+        except Unavailable:
+            return False
+        return reply.outcome is CallState.DONE
 
     def _count_seconds_to_cutoff(self) -> float:
         return self.client.cutoff_at - self._clock.monotonic() if self.client else math.inf
 
     def follow(self, process: ProcessInfo) -> Generator[Output]:
-        """Yield a process's output until it exits.
+        """Yield a process's output until it exits, and an empty one every few seconds while there is none.
 
         Closing the iterator early kills a helper, but leaves a user's command running.
         """
@@ -419,7 +482,16 @@ class Session:
         try:
             while output.end is None:
                 offset = output.next_offset
-                output = self.read(process.id, offset)
+                # Most commands end within the first read, which is cheaper if it is short.
+                wait = protocol.READ_WAIT_SECONDS
+                if self._was_read_empty:
+                    wait = protocol.LONG_READ_WAIT_SECONDS
+                for result in self._poll_output(process.id, offset, wait):
+                    if result is None:
+                        yield Output(chunks=(), next_offset=offset)
+                    else:
+                        output = result
+
                 if (turn := self._try_transfer("output", output.next_offset - offset)) is None:
                     output = Output(chunks=(), next_offset=offset)  # the executor keeps the output
                     turn = self._wait_for_turn("output", protocol.READ_WAIT_SECONDS)
@@ -550,6 +622,14 @@ class Session:
                 yield from chunks
 
         return decode_line(head[:_SIZE_DIGITS], int), stream()
+
+
+def _wait_until_done(future: futures.Future[T], timeout: float) -> bool:
+    try:
+        future.exception(timeout)
+    except TimeoutError:
+        return False
+    return True
 
 
 def decode_line(line: bytes | bytearray, line_type: type[T]) -> T:

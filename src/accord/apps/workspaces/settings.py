@@ -25,8 +25,8 @@ class WorkspaceSettings(AppSettings, frozen=True, kw_only=True):
     """
     user_share: float = DEFAULT_USER_SHARE
     """The fraction of an executor's workspace memory, file descriptors, and space and inodes for images
-    that one user may reserve. It applies to the amount that other users have not reserved. Set it to 1 on
-    a server with only one user.
+    that one user may reserve, and of a gateway's streams. It applies to the amount that other users have
+    not reserved. Set it to 1 on a server with only one user.
     """
     single_user: bool = False
     """Give workspaces only the user root, for an executor that has no range of uids. Changing a file's

@@ -16,7 +16,7 @@ from flask import request
 from accord.apps.workspaces.model import LossCause
 from accord.apps.workspaces.protocol import NoRoom
 from accord.core.model.errors import NoResponse, Unavailable
-from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
+from accord.gateway.http.slow_clients import ARRIVED_AT_KEY, IS_DISCONNECTED_KEY
 from accord.ports.clock import Clock
 from accord.system.clock import call_in_thread
 
@@ -48,7 +48,7 @@ class WaitingClient:
     ) -> None:
         self._clock = clock
         self._timeout = timeout
-        self._arrived_at = clock.monotonic()
+        self._arrived_at: float = request.environ.get(ARRIVED_AT_KEY) or clock.monotonic()
         self._is_disconnected = request.environ.get(IS_DISCONNECTED_KEY, lambda: False)
 
         start_timeout = min(start_timeout, timeout)

@@ -8,8 +8,8 @@ namespace * accord_workspaces
 service Workspaces {
   binary create_workspace(1: binary workspace) throws (1: accord.Fault fault)
   binary get_workspace(1: string workspace_id) throws (1: accord.Fault fault)
-  binary list_workspaces(1: string user) throws (1: accord.Fault fault)
-  binary list_all_workspaces() throws (1: accord.Fault fault)
+  binary list_workspaces(1: binary query) throws (1: accord.Fault fault)
+  binary count_workspaces() throws (1: accord.Fault fault)
   binary move_workspace_deadline(1: string workspace_id, 2: binary deadline) throws (1: accord.Fault fault)
   void set_network_rules(1: string workspace_id, 2: binary rules) throws (1: accord.Fault fault)
   void delete_workspace(1: string workspace_id) throws (1: accord.Fault fault)

@@ -166,6 +166,8 @@ class Container:
         cleanup.callback(response.close)
         self.router_fds = tuple(started.fds)
         """The sockets for a ``Router``, if it has a network."""
+        self.close_router_fds = started.close
+        """Closes them before the container ends, to save descriptors. A ``Router`` has its own copies."""
         self._observed_fds = dict(zip(OBSERVED_PATHS, response.fds, strict=True))
         self._free_dev_inodes = os.statvfs(self._observed_fds["/dev"]).f_ffree
         self._kill_detector = KillDetector(Path(f"/proc/self/fd/{self._observed_fds['/proc']}"))

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from accord.apps.workspaces.executor.checkpoints import Checkpoints
 from accord.apps.workspaces.executor.instance import Instance, NotStarted
 from accord.apps.workspaces.executor.judicators import Judicators
-from accord.apps.workspaces.executor.shares import SharedPool
+from accord.apps.workspaces.executor.shares import SharedPool, WorkspaceDescriptors
 from accord.apps.workspaces.protocol import ListProcesses, Read, Start
 from accord.config import SandboxSettings
 from accord.core.model.errors import (
@@ -102,7 +102,9 @@ class Box:
             checkpoints,
             CLOCK,
             variables={"PATH": f"{HOST_BIN_DIR}:/usr/sbin:/usr/bin:/bin"},
-            descriptors=SharedPool("file descriptors", 40, 1.0),
+            descriptors=WorkspaceDescriptors(
+                SharedPool("file descriptors", 28, 1.0), workspace.user
+            ),
             fail=lambda error: pytest.fail(error.message),
             executor_stopping=self.executor_stopping,
         )
@@ -731,6 +733,12 @@ def test_a_link_into_sys_cannot_fake_a_fault_of_the_machine(box):
 def test_no_command_waits_for_a_snapshot_to_thaw_its_container(box):
     with box.container.freeze(), pytest.raises(NotStarted):
         box.start("true")
+
+
+def test_a_pause_ends_a_long_read(box):
+    read = Read(process=box.start("sleep 3600"), offset=0, wait=3600)
+    box.instance.pause()
+    assert not box.instance.perform("", read).chunks
 
 
 def test_the_descriptors_of_all_commands_are_bounded(box):

@@ -13,9 +13,10 @@ from flask import g, request
 from msgspec.structs import replace
 
 from accord import config
-from accord.apps.workspaces import access, protocol, services
+from accord.apps.workspaces import access, protocol
 from accord.apps.workspaces.e2b import ports, sandbox_app
 from accord.apps.workspaces.interface import WorkspaceCalls
+from accord.apps.workspaces.judicator import handler
 from accord.apps.workspaces.judicator.refusals import record_refusals
 from accord.apps.workspaces.model import (
     DeadlineChange,
@@ -173,7 +174,8 @@ def test_snapshots_are_limited_in_bytes_and_listed_without_their_variables(site)
     call(WorkspaceCalls.put_snapshot, snapshot)
 
 
-def test_network_rules_count_toward_the_quota_of_documents(site):
+def test_network_rules_count_toward_the_quota_of_documents(site, monkeypatch):
+    monkeypatch.setattr(handler, "_QUOTA_BYTES_PER_WORKSPACE", 1 << 60)
     rules = NetworkRules(allow=("a" * MIB,) * 32)
     with pytest.raises(Invalid, match="32 MiB"):
         site.judicator.channel.call(WorkspaceCalls.set_network_rules, BOX, rules)
@@ -214,9 +216,9 @@ class EndlessOutput(Session):
         workspace = site.judicator.channel.call(WorkspaceCalls.get_workspace, BOX)
         super().__init__(site.app.extensions["accord"], workspace)
 
-    def read(self, process, offset):
+    def call(self, operation, result_type):
         return protocol.Output(
-            chunks=(("stderr", self.CHUNK),), next_offset=offset + len(self.CHUNK)
+            chunks=(("stderr", self.CHUNK),), next_offset=operation.offset + len(self.CHUNK)
         )
 
     def abandon(self, process):
@@ -263,10 +265,10 @@ def test_a_list_of_processes_waits_for_the_users_budget(site, monkeypatch):
 )
 def test_a_request_that_a_workspace_can_delay_counts_as_a_stream(site, monkeypatch, method, path):
     monkeypatch.setattr("accord.apps.workspaces.session.OUTAGE_TIMEOUT_SECONDS", 0.0)
-    monkeypatch.setattr(services, "MAX_STREAMS_PER_PROCESS", 0)
+    monkeypatch.setattr(config, "_MAX_STREAMS_PER_PROCESS", 0)
     body = {"name": "s"} if path.endswith("snapshots") else {}
     response = site.call(method, path, json=body, token=site.token(ANN, Role.SUBMITTER))
-    assert response.status_code == 429
+    assert (response.status_code, response.headers["Retry-After"]) == (429, "2")
 
 
 def test_no_view_for_sandboxes_can_read_a_large_body_whole(site):

@@ -2,15 +2,16 @@
 
 import os
 import threading
+from contextlib import ExitStack
 from functools import partial
 
 import pytest
 
 from accord.apps.workspaces.executor.call_ledger import CallLedger
-from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.executor.host import _start_thread
-from accord.apps.workspaces.executor.shares import CorePool, SharedPool
-from accord.apps.workspaces.protocol import CallState, Reply
+from accord.apps.workspaces.executor.shares import CorePool, SharedPool, WorkspaceDescriptors
+from accord.apps.workspaces.fair_semaphore import FairSemaphore
+from accord.apps.workspaces.protocol import CallState, NoRoom, Reply
 from accord.core.model.errors import Unavailable
 from accord.system.clock import call_in_thread
 from tests.support.clock import FakeClock
@@ -51,6 +52,18 @@ def test_one_user_always_leaves_room_for_another():
         with pool.reserve("bob", 18):
             assert pool.list_reserved() == {"ann": 75, "bob": 18}
     assert pool.list_reserved() == {}
+
+
+def test_an_admitted_workspace_can_work_although_all_descriptors_are_reserved():
+    descriptors = WorkspaceDescriptors(SharedPool("file descriptors", 0, 1.0), "ann")
+    for _ in range(2):
+        with ExitStack() as stack:
+            for _ in ("idle command", "command", "transfer"):
+                stack.enter_context(descriptors.reserve_process())
+            stack.enter_context(descriptors.reserve_connection())
+
+            with pytest.raises(NoRoom):
+                stack.enter_context(descriptors.reserve_process())
 
 
 def test_a_call_is_remembered_for_as_long_as_it_is_repeated():

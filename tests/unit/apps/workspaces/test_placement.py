@@ -13,6 +13,7 @@ from accord.apps.workspaces.session import ContainerEnded, Session, WorkspaceLos
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.user import LOCAL_USER
 from accord.core.scheduling.executor import Isolation
+from accord.ports.calls import remote_call_of
 from tests.support.clock import FakeIds
 from tests.support.workspaces import WorkspaceWorld
 
@@ -106,7 +107,11 @@ def test_a_workspace_with_users_never_moves_to_an_executor_without_them(world):
 
 @pytest.mark.parametrize(
     ("offer", "reason"),
-    [({"refusal": "It has its reasons."}, "its reasons"), ({"user_share": 0.25}, "at most 256")],
+    [
+        ({"refusal": "It has its reasons."}, "its reasons"),
+        ({"user_share": 0.25}, "at most 256"),
+        ({"max_descriptors": 29}, "ulimit"),
+    ],
 )
 def test_a_workspace_that_no_executor_would_take_is_refused_at_once(tmp_path, offer, reason):
     world = WorkspaceWorld(tmp_path)
@@ -124,13 +129,20 @@ def test_only_the_user_who_holds_the_memory_has_to_wait(tmp_path, holder, execut
     assert world.place().executor == executor
 
 
+@pytest.mark.parametrize(("reserved", "executor"), [(70, "e"), (71, "")])
+def test_a_workspace_waits_for_the_descriptors_that_its_commands_need(tmp_path, reserved, executor):
+    world = WorkspaceWorld(tmp_path)
+    world.add_host(max_descriptors=100, descriptors_by_user={LOCAL_USER: reserved})
+    assert world.place().executor == executor
+
+
 def send_through_a_loss(world, meanwhile, failure):
     """Start a command whose first attempt gets no reply. Return the generation that has answered."""
     channel = world.judicator.channel
 
-    def call(method, *arguments):
-        if method is not RelayCalls.relay_call:
-            return channel.call(method, *arguments)
+    def send(call, arguments):
+        if call is not remote_call_of(RelayCalls.relay_call):
+            return channel.send(call, arguments)
         if (generation := arguments[0].generation) > 1:
             return Reply(id="", outcome=CallState.DONE, result=msgspec.msgpack.encode(generation))
         meanwhile()
@@ -145,7 +157,7 @@ def send_through_a_loss(world, meanwhile, failure):
         wait_event=lambda _, seconds: world.clock.advance(seconds),
     )
     services: Any = SimpleNamespace(
-        judicator=SimpleNamespace(channel=SimpleNamespace(call=call)), clock=clock, ids=FakeIds()
+        judicator=SimpleNamespace(channel=SimpleNamespace(send=send)), clock=clock, ids=FakeIds()
     )
     return Session(services, world.read()).call(Start(argv=("true",), cwd="/"), int)
 

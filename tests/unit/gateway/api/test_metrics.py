@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from accord.apps.autoscale.planner import PoolRecord, Pools
 from accord.apps.autoscale.settings import PoolSettings
-from accord.apps.workspaces.model import Workspaces
+from accord.apps.workspaces.model import WorkspaceCounts
 from accord.core.model.errors import Unavailable
 from accord.core.model.health import HealthProblem
 from accord.core.model.user import Role
@@ -41,8 +41,8 @@ class PoolChannel(Channel):
     """Responds to the calls of apps that the metrics make."""
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
-        if call.name == "list_all_workspaces":
-            return Workspaces((), 5.0)
+        if call.name == "count_workspaces":
+            return WorkspaceCounts()
         assert call.name == "list_pools"
         lab = PoolRecord(
             pool=PoolSettings(name="lab"), desired_size=3, error="The quota is used up."

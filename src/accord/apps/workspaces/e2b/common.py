@@ -8,15 +8,16 @@ from typing import TypeVar
 
 import msgspec
 from flask import Response, g, request
-from werkzeug.exceptions import HTTPException
+from werkzeug.exceptions import HTTPException, TooManyRequests
 
 from accord.apps.workspaces.protocol import NoRoom
+from accord.apps.workspaces.services import reserve_memory
 from accord.apps.workspaces.session import ContainerEnded
 from accord.core.model.errors import AccordError, Invalid, PullFailed
 from accord.gateway.api.responses import plain_json_response
-from accord.gateway.buffers import REQUEST_MEMORY, Buffer, OverBudget
+from accord.gateway.buffers import Buffer, OverBudget
 from accord.gateway.http.auth import current_caller
-from accord.gateway.http.errors import STATUS_BY_CODE
+from accord.gateway.http.errors import RETRY_AFTER_SECONDS, STATUS_BY_CODE
 
 T = TypeVar("T")
 ENVD_VERSION = "0.6.13"
@@ -30,6 +31,7 @@ UPLOADS_NAME = ".uploads"
 Each such snapshot has two tags: the secret in the upload URL, and the SHA-256 of the token that
 asked for it.
 """
+_NO_CAPACITY_WORDS = "You have reached the maximum number of concurrent sandboxes."
 _MAX_BODY_BYTES = 4 << 20
 _COPIES_PER_BODY = 3
 """How many copies of a request's body count against the memory budget.
@@ -63,7 +65,7 @@ def read_body() -> bytes:
         while chunk := request.stream.read(64 << 10):
             buffer.append(chunk)
         data = buffer.take()
-    hold_until_request_ends(REQUEST_MEMORY.reserve(payer, _COPIES_PER_BODY * len(data)))
+    hold_until_request_ends(reserve_memory(payer, _COPIES_PER_BODY * len(data)))
     return data
 
 
@@ -85,11 +87,13 @@ def format_time(seconds: float) -> str:
 
 def describe_error(error: AccordError | HTTPException) -> tuple[int, str]:
     """Return the status and the message for an error."""
+    # Harbor, a client of E2B, waits for capacity if it finds these words. It repeats other 429s only once.
+    if isinstance(error, TooManyRequests):
+        return 429, f"{_NO_CAPACITY_WORDS} {error.description}"
     if isinstance(error, HTTPException):
         return error.code or 500, error.description or error.name
-    # Harbor, a client of E2B, waits for capacity if it finds these words.
     if isinstance(error, NoRoom):
-        return 429, f"You have reached the maximum number of concurrent sandboxes. {error.message}"
+        return 429, f"{_NO_CAPACITY_WORDS} {error.message}"
     # Clients would report a 503 as a timeout of the command.
     if isinstance(error, ContainerEnded | PullFailed):
         return 500, error.message
@@ -100,4 +104,7 @@ def describe_error(error: AccordError | HTTPException) -> tuple[int, str]:
 
 
 def error_response(status: int, message: str) -> Response:
-    return plain_json_response({"code": status, "message": message}, status)
+    response = plain_json_response({"code": status, "message": message}, status)
+    if status == 429:
+        response.headers["Retry-After"] = str(RETRY_AFTER_SECONDS)
+    return response

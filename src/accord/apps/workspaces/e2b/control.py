@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import itertools
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Annotated, Any
 from urllib.parse import parse_qsl, quote, unquote
@@ -256,18 +257,32 @@ def list_sandboxes() -> Response:
         ","
     )
     after = _parse_time(get("startedAfter", "1970-01-01T00:00:00Z"))
-    items = [
-        item
-        for item in map(_summarize, services.list_own_workspaces())
-        if item["state"] in states
-        and metadata.items() <= item["metadata"].items()
-        and get("template", item["templateID"])
-        in (item["templateID"], item["templateID"].partition(":")[0])
-        and _parse_time(item["startedAt"]) >= after
-    ]
-    return _paginate(
-        [(item["startedAt"], item) for item in items], is_ascending=get("order") == "asc"
-    )
+
+    def matches(item: dict[str, Any]) -> bool:
+        template = item["templateID"]
+        return (
+            item["state"] in states
+            and metadata.items() <= item["metadata"].items()
+            and get("template", template) in (template, template.partition(":")[0])
+            and _parse_time(item["startedAt"]) >= after
+        )
+
+    # Take one more than a page, to know whether there is another.
+    limit = min(_read_page_limit(), services.MAX_WORKSPACE_PAGE_SIZE)
+    workspaces = _scan_workspaces(get("nextToken", ""), is_ascending=get("order") == "asc")
+    found = [*itertools.islice((w for w in workspaces if matches(_summarize(w))), limit + 1)]
+
+    response = plain_json_response([*map(_summarize, found[:limit])])
+    if len(found) > limit:
+        response.headers["X-Next-Token"] = found[limit - 1].cursor
+    return response
+
+
+def _scan_workspaces(cursor: str | None, *, is_ascending: bool) -> Iterator[Workspace]:
+    while cursor is not None:
+        page = services.list_workspace_page(cursor, is_ascending=is_ascending)
+        yield from page.items
+        cursor = page.next
 
 
 def _parse_time(text: str) -> float:
@@ -281,16 +296,12 @@ def _read_page_limit() -> int:
     return max(1, request.args.get("limit", 100, type=int))
 
 
-def _paginate(items: Sequence[tuple[str, Any]], *, is_ascending: bool = False) -> Response:
+def _paginate(items: Sequence[tuple[str, Any]]) -> Response:
     """Respond with the requested page of (sort key, item) pairs. A page's token is its first item's key."""
     token = request.args.get("nextToken")
     limit = _read_page_limit()
-    ordered = sorted(items, key=lambda item: item[0], reverse=not is_ascending)
-    rest = [
-        item
-        for item in ordered
-        if not token or item[0] == token or (item[0] > token) == is_ascending
-    ]
+    ordered = sorted(items, key=lambda item: item[0], reverse=True)
+    rest = [item for item in ordered if not token or item[0] <= token]
     response = plain_json_response([item for _, item in rest[:limit]])
     if len(rest) > limit:
         response.headers["X-Next-Token"] = rest[limit][0]
@@ -397,10 +408,7 @@ def show_metrics(sandbox_id: str) -> Response:
     now = current_services().clock.now()
     session.check_not_lost()
     start, end = (request.args.get(name, now, type=float) for name in ("start", "end"))
-    if (
-        not start - 5 <= now <= end + 5
-        or services.describe_state(session.workspace, now) != "running"
-    ):
+    if not start - 5 <= now <= end + 5 or session.workspace.describe_state(now) != "running":
         return plain_json_response([])
     with services.hold_session(session):
         usage = session.call(Measure(has_disk=True), Usage)

@@ -47,6 +47,8 @@ _METADATA_HEADER_PREFIX = "x-metadata-"
 _ENVELOPE = struct.Struct("!BI")
 _END_OF_STREAM_FLAG = 2
 _CHUNK_BYTES = 64 << 10
+_KEEPALIVE_SECONDS = 25.0
+"""The pause after which a silent stream gets a message. Load balancers close one after 30 s or more."""
 _MAX_LIST_BYTES = 32 << 20
 _MAX_FORM_PARTS = 10_000
 _FILE_TYPES = {stat.S_IFDIR: "DIRECTORY", stat.S_IFLNK: "SYMLINK"}
@@ -130,13 +132,19 @@ def _stream(make_messages: Callable[[], Generator[dict[str, Any]]]) -> Response:
 
     def generate() -> Generator[bytes]:
         trailer = {}
+        clock = g.services.clock
+        sent_at = clock.monotonic()
         try:
             with contextlib.closing(make_messages()) as messages:
                 for message in messages:
                     g.check_access()
-                    if "keepalive" in message.get("event", message) and is_disconnected():
-                        return
+                    if "keepalive" in message.get("event", message):
+                        if is_disconnected():
+                            return
+                        if clock.monotonic() < sent_at + _KEEPALIVE_SECONDS:
+                            continue
                     yield envelope(message)
+                    sent_at = clock.monotonic()
         except (AccordError, HTTPException) as error:
             status, text = describe_sandbox_error(error)
             # With this message, the client calls /health to find out whether the sandbox is gone.

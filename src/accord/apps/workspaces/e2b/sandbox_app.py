@@ -22,6 +22,7 @@ from werkzeug.exceptions import HTTPException, Unauthorized
 
 from accord.apps.workspaces import access
 from accord.apps.workspaces import services as workspaces
+from accord.apps.workspaces.call_queue import QueuedChannel
 from accord.apps.workspaces.e2b import code, envd, ports
 from accord.apps.workspaces.e2b.common import (
     CODE_PORT,
@@ -45,8 +46,10 @@ from accord.gateway.api.blobs import BlobUpload
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.app import WsgiApp, uwsgi_chunk_reader
 from accord.gateway.http.auth import Services, needs_tokens
+from accord.gateway.http.fairness import refuse_if_overloaded
 from accord.gateway.http.middleware import disable_proxy_buffering
 from accord.gateway.http.parsing import Environ, RequestMiddleware, StartResponse
+from accord.gateway.http.slow_clients import LIFT_AUTH_TIMEOUT_KEY
 
 _TARGET_KEY = "accord.sandbox"
 """The WSGI environ key of the sandbox's ID, its port, and whether the host name gave them."""
@@ -137,6 +140,10 @@ def _open_session(services: Services) -> Response | None:
     If it is for a program's port and not E2B's API, return that port's response.
     """
     g.services = services
+    refuse_if_overloaded()
+    # No body is read before the authentication, so only a slow judicator can delay that.
+    request.environ.get(LIFT_AUTH_TIMEOUT_KEY, lambda: None)()
+
     sandbox_id, port_text, has_own_origin = request.environ[_TARGET_KEY]
     if not sandbox_id and request.endpoint == "upload":
         return None
@@ -162,7 +169,7 @@ def _open_session(services: Services) -> Response | None:
     if is_health_check:
         return None
 
-    channel = services.judicator.channel
+    channel = QueuedChannel(services, workspace.id)
     grants = client.look_up(partial(channel.call, GrantCalls.list_grants, workspace.id)).items
     presented = [grant for grant in grants if _is_presented(grant, is_api=is_api)]
     is_visitor = not presented and not is_api and not workspace.has_private_ports

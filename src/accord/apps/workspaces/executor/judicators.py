@@ -8,7 +8,7 @@ from typing import IO, TypeVar
 
 from msgspec.structs import replace
 
-from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
+from accord.apps.workspaces.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.interface import RelayCalls, WorkspaceCalls
 from accord.apps.workspaces.protocol import Call, Host, Leases, Placement, Reply, Update, Updates
 from accord.core.model.errors import SandboxError, StorageFull, Unavailable
@@ -23,6 +23,8 @@ from accord.ports.stub import JudicatorStub
 T = TypeVar("T")
 _OUTAGE_TIMEOUT_SECONDS = 60.0
 _POLL_SECONDS = 3.0
+_MAX_CONCURRENT_REPLIES = 8
+"""Each reply in flight takes a connection, and hundreds of commands may end at the same moment."""
 _MAX_CONCURRENT_STORE_CALLS = 8
 """The most concurrent calls that store state. Further calls wait on the executor.
 
@@ -49,6 +51,7 @@ class Judicators:
         self._store_permits = FairSemaphore(_MAX_CONCURRENT_STORE_CALLS, clock)
         self._upload_permits = FairSemaphore(_MAX_CONCURRENT_STORE_CALLS, clock)
         """Uploads have permits of their own, because a large layer would hold up every other call."""
+        self._reply_permits = FairSemaphore(_MAX_CONCURRENT_REPLIES, clock)
         self._clock = clock
         self._ids = ids
         self.stop = threading.Event()
@@ -77,7 +80,8 @@ class Judicators:
         return self._relay.call(RelayCalls.poll_calls, self._name, host, _POLL_SECONDS).items
 
     def reply(self, reply: Reply) -> None:
-        self._relay.call(RelayCalls.send_reply, self._name, reply)
+        with self._reply_permits:
+            self._relay.call(RelayCalls.send_reply, self._name, reply)
 
     def open(self, workspace_id: str, generation: int) -> Placement:
         arguments = self._name, workspace_id, generation

@@ -18,6 +18,7 @@ import msgspec
 
 from accord.apps.workspaces.model import add_refused_hosts
 from accord.apps.workspaces.protocol import (
+    LONG_READ_WAIT_SECONDS,
     MAX_CHUNK_BYTES,
     MAX_STREAM_STALL_SECONDS,
     READ_WAIT_SECONDS,
@@ -34,7 +35,7 @@ from accord.sandbox.refusals import RefusalLog, RefusalWriter
 
 _READ_BYTES = 64 << 10
 _CHUNK_OVERHEAD_BYTES = 128
-_READER_TIMEOUT_SECONDS = 30.0
+_READER_TIMEOUT_SECONDS = LONG_READ_WAIT_SECONDS + READ_WAIT_SECONDS
 """For this long after a read, a full buffer makes the process wait. After that, old output is dropped."""
 _COLLECT_SECONDS = 5.0
 """How long a stopping executor waits for a client's next read of a process that has ended."""
@@ -109,6 +110,7 @@ class Process:
         self._read_offset = 0
         self._taken_offset = 0
         self._read_at = clock.monotonic()
+        self._shortened_at = -math.inf
         self.started_at = clock.now()
         self._kill_at = container.read_running_time() + start.timeout if start.timeout else math.inf
         self._has_timed_out = False
@@ -281,17 +283,25 @@ class Process:
         """
         with self._changed:
             self._read_offset = max(self._read_offset, offset)
-            self._read_at = self._clock.monotonic()
+            self._read_at = started_at = self._clock.monotonic()
             self._changed.notify_all()
-            deadline = self._read_at + wait
+
+            deadline = started_at + wait
             enough_bytes = min(MAX_CHUNK_BYTES, self._max_buffered_bytes // 2)
             while self.ended_at == math.inf and self._next_offset - offset < enough_bytes:
                 if self._next_offset > offset:
                     linger = 0.0 if self.start.terminal else _LINGER_SECONDS
                     deadline = min(deadline, self._clock.monotonic() + linger)
+                # This includes a read that was still on its way when the others were shortened.
+                if self._shortened_at > started_at - READ_WAIT_SECONDS:
+                    deadline = min(deadline, started_at + READ_WAIT_SECONDS)
                 if (seconds := deadline - self._clock.monotonic()) <= 0:
                     break
                 self._clock.wait(self._changed, seconds)
+
+            # A long wait must not use up the time that the reader has for its next read.
+            if self._read_at != -math.inf:
+                self._read_at = self._clock.monotonic()
             if self._is_lost and offset >= self._next_offset:
                 raise SandboxError("The process has been lost.")
             if offset < self._first_offset:
@@ -346,10 +356,16 @@ class Process:
             self._chunks.clear()
             self._first_offset = self._next_offset
 
+    def shorten_reads(self) -> None:
+        """Let the current reads wait no longer than ``READ_WAIT_SECONDS`` in all."""
+        with self._changed:
+            self._shortened_at = self._clock.monotonic()
+            self._changed.notify_all()
+
     def detach(self) -> None:
         with self._changed:
             self._read_at = -math.inf
-            self._changed.notify_all()
+            self.shorten_reads()
 
     def write(self, data: bytes, *, may_write_part: bool = False) -> int:
         """Send input to the process, and return the bytes written. Raises Invalid if it takes none."""

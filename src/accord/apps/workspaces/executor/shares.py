@@ -8,10 +8,36 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 
-from accord.apps.workspaces.protocol import NoRoom
+from accord.apps.workspaces.protocol import DESCRIPTORS_PER_WORKSPACE, NoRoom
 from accord.core.model.units import format_size
 from accord.core.scheduling.user_share import count_available
 from accord.executor.cache.shares import LayerShares
+
+_DESCRIPTORS_PER_PROCESS = 4
+_DESCRIPTORS_PER_CONNECTION = 2
+_RESERVED_PROCESSES = 3
+"""A command and a file transfer, beside the idle command of a container."""
+_RESERVED_CONNECTIONS = 1
+DESCRIPTORS_PER_CONTAINER = (
+    DESCRIPTORS_PER_WORKSPACE
+    - _RESERVED_PROCESSES * _DESCRIPTORS_PER_PROCESS
+    - _RESERVED_CONNECTIONS * _DESCRIPTORS_PER_CONNECTION
+)
+"""What is left for the container itself, with its volume, its network and the index of its checkpoint."""
+_EXECUTOR_DESCRIPTORS = 512
+"""For the executor's own connections, and for the pulls, starts and checkpoints in progress."""
+_DESCRIPTORS_PER_SLOT = 32
+_MAX_WITHHELD_SHARE = 0.25
+
+
+def count_workspace_descriptors(limit: int, slots: int) -> int:
+    """Return how many of an executor's file descriptors its workspaces may reserve.
+
+    >>> count_workspace_descriptors(20_000, 2), count_workspace_descriptors(1000, 2)
+    (19424, 750)
+    """
+    withheld = _EXECUTOR_DESCRIPTORS + slots * _DESCRIPTORS_PER_SLOT
+    return limit - min(withheld, int(_MAX_WITHHELD_SHARE * limit))
 
 
 class SharedPool:
@@ -58,6 +84,35 @@ class SharedPool:
             with self._lock:
                 self._reserved -= Counter({user: amount})
                 self._on_change(self._reserved.total())
+
+
+class WorkspaceDescriptors:
+    """The file descriptors of a workspace, for which ``DESCRIPTORS_PER_WORKSPACE`` are reserved in ``pool``.
+
+    Its first processes and its first connection use that reservation, so they never lack room. Further ones
+    come out of the user's share, and raise NoRoom if that is used up. Thread-safe.
+    """
+
+    def __init__(self, pool: SharedPool, user: str) -> None:
+        self._pool = pool
+        self._user = user
+        self._free_processes = threading.Semaphore(_RESERVED_PROCESSES)
+        self._free_connections = threading.Semaphore(_RESERVED_CONNECTIONS)
+
+    def reserve_process(self) -> contextlib.AbstractContextManager[None]:
+        return self._reserve(self._free_processes, _DESCRIPTORS_PER_PROCESS)
+
+    def reserve_connection(self) -> contextlib.AbstractContextManager[None]:
+        return self._reserve(self._free_connections, _DESCRIPTORS_PER_CONNECTION)
+
+    @contextlib.contextmanager
+    def _reserve(self, free: threading.Semaphore, amount: int) -> Iterator[None]:
+        with contextlib.ExitStack() as stack:
+            if free.acquire(blocking=False):
+                stack.callback(free.release)
+            else:
+                stack.enter_context(self._pool.reserve(self._user, amount))
+            yield
 
 
 class ImageShares(LayerShares):

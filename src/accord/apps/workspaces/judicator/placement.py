@@ -1,7 +1,8 @@
 """Decides on which executor a workspace may run.
 
 The executor must meet the same requirements as for a task. Its ``Host`` must also accept workspaces, and
-have enough memory for this one. Among those, the one that has most of the workspace's image is preferred.
+have enough memory and file descriptors for this one. Among those, the one that has most of the workspace's
+image is preferred.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import NamedTuple
 
 from accord.apps.workspaces.images.references import refuse_registry
 from accord.apps.workspaces.model import Workspace
-from accord.apps.workspaces.protocol import Host
+from accord.apps.workspaces.protocol import DESCRIPTORS_PER_WORKSPACE, Host
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import Digest
 from accord.core.model.images import LAYER_ID_CHARS
@@ -85,6 +86,8 @@ def _explain_unfit(
             f"offers a user at most {format_size(max_memory)} of memory. Ask for less, or raise "
             "workspaces.memory_share or workspaces.user_share."
         )
+    if host.user_share * host.max_descriptors < DESCRIPTORS_PER_WORKSPACE:
+        return "has too few file descriptors. Raise its limit, which 'ulimit -Hn' shows."
     return ""
 
 
@@ -106,6 +109,14 @@ def _count_memory(workspace: Workspace, host: Host) -> int:
     return count_available(host.max_memory, host.user_share, host.memory_by_user, workspace.user)
 
 
+def _has_room(workspace: Workspace, host: Host) -> bool:
+    descriptors = count_available(
+        host.max_descriptors, host.user_share, host.descriptors_by_user, workspace.user
+    )
+    has_memory = _count_memory(workspace, host) >= workspace.setup.memory
+    return has_memory and descriptors >= DESCRIPTORS_PER_WORKSPACE
+
+
 def _hash_pair(host: Host, subject: str) -> bytes:
     """Rendezvous hashing lets all judicators choose alike without talking to each other."""
     return hashlib.sha256(f"{host.name} {subject}".encode()).digest()
@@ -118,7 +129,7 @@ def choose_host(
     min_isolation: str,
     sent_layers: Container[tuple[str, Digest]],
 ) -> Host | None:
-    """Return the best offer that has enough memory for the workspace's owner, if there is one.
+    """Return the best offer that has room for the workspace's owner, if there is one.
 
     ``sent_layers`` are those that executors are fetching, although their offers do not show it yet.
     """
@@ -126,7 +137,7 @@ def choose_host(
         (executor, host)
         for executor, host in _list_offers(executors, hosts)
         if not _explain_unfit(workspace, executor, host, min_isolation)
-        and _count_memory(workspace, host) >= workspace.setup.memory
+        and _has_room(workspace, host)
     ]
     if not offers:
         return None

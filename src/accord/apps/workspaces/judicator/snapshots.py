@@ -28,6 +28,7 @@ USAGE_PREFIX = "snapshot-bytes/"
 MAX_BYTES_PER_USER = 1 << 30
 """Cached build steps are refused at half of this. The rest holds 10,000 templates with full logs."""
 _MAX_SNAPSHOTS_PER_NAME = 2000
+_MAX_BYTES_PER_NAME = 32 << 20
 """Looking up a tag reads all snapshots of its name."""
 _BLOCK_BYTES = 1024
 """Sizes are rounded up to a multiple of this, so that most updates leave the counter unchanged."""
@@ -44,7 +45,9 @@ class SnapshotStore:
         self._store = context.store
         self._storage = context.storage
         self._name_quota = DocumentQuota(
-            context, "snapshots and builds of one name", _MAX_SNAPSHOTS_PER_NAME
+            context,
+            "snapshots and builds of one name",
+            lambda _: (_MAX_SNAPSHOTS_PER_NAME, _MAX_BYTES_PER_NAME),
         )
         self._usage_locks: defaultdict[UserName, threading.Lock] = defaultdict(threading.Lock)
         """Without these, hundreds of concurrent builds would exhaust their compare-and-swap attempts."""
