@@ -77,8 +77,7 @@ class Gateway:
         self._delete_matching(_RUN_KEY, self._run_id)
 
     def _delete_matching(self, key: str, value: str) -> None:
-        workspaces = self.call(WorkspaceClient.list_all)
-        matching = [each.id for each in workspaces if each.metadata.get(key) == value]
+        matching = [each.id for each in self.call(lambda client: client.list_all({key: value}))]
         with ThreadPoolExecutor(MAX_CONCURRENT_DELETES) as pool:
             list(pool.map(self.delete_workspace, matching))
 
@@ -94,7 +93,8 @@ class Gateway:
                 if not error.retryable or self.clock.monotonic() > deadline:
                     raise
                 on_retry(error)
+                min_delay = error.document.get("retry_after", 0)
 
             failure_count += 1
             delay = exponential_delay(failure_count, _MIN_RETRY_SECONDS, _MAX_RETRY_SECONDS)
-            self.clock.wait_event(threading.Event(), delay)
+            self.clock.wait_event(threading.Event(), max(min_delay, delay))

@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import threading
 from collections.abc import Callable, Iterator
 
 from accord.client import AccordClientError
-from accord.client.workspace_model import NoRoom
+from accord.client.workspaces import LONG_READ_WAIT_SECONDS
 from accord.ports.clock import Clock
 
-_MAX_RESPONSE_SECONDS = 8.0
-"""A request waits up to three seconds for its process. A much later response means an outage."""
+_MAX_SILENT_SECONDS = 8.0
+"""While a request waits, its executor answers every three seconds. A much longer silence is an outage."""
+_MAX_READ_SECONDS = LONG_READ_WAIT_SECONDS + _MAX_SILENT_SECONDS
 _MAX_DESCRIPTION_CHARS = 200
 
 
-class _Request:
-    def __init__(self, started_at: float, *, is_read: bool) -> None:
-        self.started_at = started_at
+class Attempt:
+    """One attempt of a request."""
+
+    def __init__(self, sent_at: float, *, is_read: bool) -> None:
+        self.sent_at = sent_at
         self.is_read = is_read
+        self.waited_seconds = 0.0
+        """How much of its time no outage has caused, by the account of the gateway's response."""
 
 
 class OutageDetector:
@@ -26,44 +32,44 @@ class OutageDetector:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._open_requests: set[_Request] = set()
-        self._read_at = 0.0
+        self._open_attempts: set[Attempt] = set()
+        self._read_at = -math.inf
         self.count = 0
         """The number of times that an outage has delayed a request."""
 
     @contextlib.contextmanager
-    def watch(self, *, is_read: bool) -> Iterator[Callable[[AccordClientError], None]]:
-        """Time a request, which the block sends. Yield what to call before each retry."""
-        request = _Request(self._clock.monotonic(), is_read=is_read)
-
-        def note_retry(error: AccordClientError) -> None:
-            # A request that has timed out is judged like any slow one, once it has a response.
-            is_prompt = self._clock.monotonic() < request.started_at + _MAX_RESPONSE_SECONDS
-            if is_prompt or isinstance(error, NoRoom):
-                self.count += 1
-
-        self._open_requests.add(request)
+    def watch(self, *, is_read: bool) -> Iterator[Attempt]:
+        """Time an attempt, which the block sends."""
+        attempt = Attempt(self._clock.monotonic(), is_read=is_read)
+        self._open_attempts.add(attempt)
         try:
-            yield note_retry
-        finally:
-            if self._is_overdue(request):
+            yield attempt
+        except AccordClientError as error:
+            has_timed_out = self._clock.monotonic() > attempt.sent_at + _MAX_READ_SECONDS
+            if error.retryable and (not has_timed_out or self._is_overdue(attempt)):
+                self.count += 1
+            raise
+        else:
+            now = self._clock.monotonic()
+            if now - attempt.sent_at - attempt.waited_seconds > _MAX_SILENT_SECONDS:
                 self.count += 1
             if is_read:
-                self._read_at = self._clock.monotonic()
-            self._open_requests.remove(request)
+                self._read_at = now
+        finally:
+            self._open_attempts.remove(attempt)
 
     def has_outage_since(self, count: int) -> bool:
         """Return whether there is an outage now, or has been one since ``count`` had this value."""
-        # In this order, because a request is counted before it is removed.
-        return any(map(self._is_overdue, self._open_requests.copy())) or self.count > count
+        # In this order, because an attempt is counted before it is removed.
+        return any(map(self._is_overdue, self._open_attempts.copy())) or self.count > count
 
-    def _is_overdue(self, request: _Request) -> bool:
-        # A container can delay its own starts and signals, by starving its pid 1. It cannot delay reads,
-        # and its command is always being read. So there is no outage while those get responses.
-        silent_since = request.started_at
-        if not request.is_read:
+    def _is_overdue(self, attempt: Attempt) -> bool:
+        # A container can make its own starts and signals time out, by starving its pid 1. It cannot delay
+        # reads, and its command is always being read. So there is no outage while those get responses.
+        silent_since = attempt.sent_at
+        if not attempt.is_read:
             silent_since = max(silent_since, self._read_at)
-        return self._clock.monotonic() > silent_since + _MAX_RESPONSE_SECONDS
+        return self._clock.monotonic() > silent_since + _MAX_READ_SECONDS
 
 
 class Call:
@@ -76,6 +82,8 @@ class Call:
         self.is_awaited = is_awaited
         self.outage_count = outage_count
         self.started_at = started_at
+        self.hurry: Callable[[], None] = lambda: None
+        """Ends its long wait for the gateway, whose response tells whether there was an outage."""
 
 
 class OpenCalls:
@@ -109,6 +117,10 @@ class OpenCalls:
 
     def close(self, call: Call) -> None:
         """Report the call if it was delayed. Do this before passing its result on. Idempotent."""
+        self._close(call)
+        self.close_abandoned()  # this call may have been the first to notice the outage
+
+    def _close(self, call: Call) -> None:
         with self._lock:
             if call not in self._calls:
                 return
@@ -139,8 +151,14 @@ class OpenCalls:
         """Close the delayed calls that nobody waits for. Their own threads may be stuck in the outage."""
         for call in self._calls.copy():
             if self.is_delayed(call) and not call.is_awaited():
-                self.close(call)
+                self._close(call)
+
+    def hurry_abandoned(self) -> None:
+        """Let the calls that nobody waits for end soon, so that no later outage is blamed for that."""
+        for call in self._calls.copy():
+            if not call.is_awaited():
+                call.hurry()
 
     def close_all(self) -> None:
         for call in self._calls.copy():
-            self.close(call)
+            self._close(call)

@@ -56,6 +56,10 @@ def daemon(server, api):
     poll_until(lambda: not api.list_all())
 
 
+def restart_gateway(server):
+    server.wait_replaced("gateway", server.kill("gateway"))
+
+
 def start_docker(daemon, *arguments):
     return subprocess.Popen(
         ["docker", *arguments],
@@ -209,7 +213,7 @@ def test_a_command_and_its_input_survive_the_gateway(daemon, server):
         daemon, "exec", "-i", "box", "sh", "-c", "echo ready; cat; exit 3"
     ) as command:
         assert command.stdout.readline() == b"ready\n"
-        server.kill("gateway")
+        restart_gateway(server)
         assert command.communicate(b"more")[0] == b"more"
     assert command.returncode == 3
     (record,) = daemon.read_records()
@@ -230,9 +234,9 @@ def test_a_timeout_is_a_loss_only_after_an_outage(daemon, server):
 
     daemon.run(f"{START}; docker exec box mkfifo /fifo")
     assert time_out(lambda: None) == ""
-    server.kill("gateway")
+    restart_gateway(server)
     assert daemon.run("docker kill box; docker start box") == "box\nbox"
-    assert "an outage had delayed" in time_out(lambda: server.kill("gateway"))
+    assert "an outage had delayed" in time_out(lambda: restart_gateway(server))
 
 
 def test_a_repeated_request_starts_no_second_command(daemon, api):

@@ -1,10 +1,11 @@
 """Which slow requests count as an outage, and which calls are then reported."""
 
+import contextlib
+
 import pytest
 
 from accord.apps.docker.outages import OpenCalls, OutageDetector
 from accord.client import Unreachable
-from accord.client.workspace_model import NoRoom
 from tests.support.clock import FakeClock
 
 
@@ -28,31 +29,40 @@ def calls(detector, clock, reports):
     return OpenCalls(detector, clock, lambda *report: reports.append(report), reports.append)
 
 
-def read(detector, clock, seconds):
-    with detector.watch(is_read=True):
+def read(detector, clock, seconds, waited_seconds=0):
+    with detector.watch(is_read=True) as attempt:
         clock.advance(seconds)
+        attempt.waited_seconds = waited_seconds
 
 
-@pytest.mark.parametrize(("seconds", "count"), [(3.1, 0), (9, 1)])
-def test_a_late_read_is_an_outage(detector, clock, seconds, count):
-    read(detector, clock, seconds)
+@pytest.mark.parametrize(
+    ("seconds", "waited_seconds", "count"), [(3.1, 0, 0), (9, 0, 1), (30, 27, 0), (30, 20, 1)]
+)
+def test_a_response_is_late_only_by_the_silence_of_its_executor(
+    detector, clock, seconds, waited_seconds, count
+):
+    read(detector, clock, seconds, waited_seconds)
 
     assert detector.count == count
 
 
-@pytest.mark.parametrize("error", [Unreachable(""), NoRoom("")])
-def test_a_retry_is_an_outage(detector, error):
-    with detector.watch(is_read=False) as note_retry:
-        note_retry(error)
+@pytest.mark.parametrize("is_read", [True, False])
+@pytest.mark.parametrize("seconds", [0.1, 20, 60])
+def test_a_failed_attempt_is_an_outage(detector, clock, seconds, is_read):
+    read(detector, clock, 30, 27)
+
+    with contextlib.suppress(Unreachable), detector.watch(is_read=is_read):
+        clock.advance(seconds)
+        raise Unreachable("")
 
     assert detector.count == 1
 
 
 def test_a_container_that_delays_its_own_start_causes_no_outage(detector, clock):
-    with detector.watch(is_read=False) as note_retry:
-        for _ in range(20):
-            read(detector, clock, 3)
-        note_retry(Unreachable(""))
+    with contextlib.suppress(Unreachable), detector.watch(is_read=False):
+        read(detector, clock, 30, 27)
+        read(detector, clock, 30, 27)
+        raise Unreachable("")
 
     assert detector.count == 0
 
@@ -73,7 +83,7 @@ def test_a_hang_up_is_reported_while_the_outage_lasts(detector, clock, calls, re
     calls.open("awaited")
 
     with detector.watch(is_read=True):
-        clock.advance(3)
+        clock.advance(30)
         calls.close_abandoned()
         assert reports == []
 

@@ -129,7 +129,7 @@ def test_only_the_user_who_holds_the_memory_has_to_wait(tmp_path, holder, execut
     assert world.place().executor == executor
 
 
-@pytest.mark.parametrize(("reserved", "executor"), [(70, "e"), (71, "")])
+@pytest.mark.parametrize(("reserved", "executor"), [(69, "e"), (70, "")])
 def test_a_workspace_waits_for_the_descriptors_that_its_commands_need(tmp_path, reserved, executor):
     world = WorkspaceWorld(tmp_path)
     world.add_host(max_descriptors=100, descriptors_by_user={LOCAL_USER: reserved})
