@@ -38,8 +38,10 @@ class WorkspaceSettings(AppSettings, frozen=True, kw_only=True):
     """
     disk_bytes: int = 10 << 30
     """The maximum size of the files that one workspace adds to its image, in bytes."""
-    checkpoint_seconds: float = 60.0
-    """After this long without requests or processes, a workspace's files are stored."""
+    checkpoint_seconds: float = 0.5
+    """After this long without requests or processes, a workspace's files are stored. Changes of over 64 MiB
+    wait for at least a minute.
+    """
     idle_seconds: float = 600.0
     """After this long without requests, a workspace that is paused or has no processes frees its memory."""
     domain: str = ""

@@ -301,6 +301,13 @@ class StorageQuota(StorageCalls):
             return False
         return True
 
+    def has_spare_capacity(self, user: UserName, new_bytes: int) -> bool:
+        """Return whether optional files would leave half of the quota, even if deleted files count."""
+        self._measure_if_stale()
+        usage = self._usage_of(user, self.get_upload_usage())
+        deleted_bytes = self._file_bytes.get(name_deleted_account(user))
+        return not usage.limit or usage.used + deleted_bytes + new_bytes <= usage.limit // 2
+
     def hold_reason(self, user: UserName) -> str:
         """Return why the user's tasks are not dispatched, or an empty string if they are."""
         return self._hold_reasons.get(NO_USER) or self._hold_reasons.get(user, "")

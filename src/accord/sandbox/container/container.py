@@ -10,6 +10,7 @@ import contextlib
 import errno
 import functools
 import json
+import math
 import os
 import resource
 import signal
@@ -541,18 +542,20 @@ class Container:
         layer: IO[bytes] | None,
         *,
         verifies: bool = False,
+        max_layer_bytes: float = math.inf,
+        stop: threading.Event | None = None,
     ) -> bool:
         """List the container's files in ``new_index``, and archive the changes since ``old_index``.
 
         ``old_index`` may be an empty file. The tar archive is written to ``layer``, unless that is
-        None.
+        None. Exceeding ``max_layer_bytes``, or setting ``stop``, makes the job fail.
 
         Return whether there are changes. Raises Invalid if the files exceed a limit, and with ``verifies``
         if one changes meanwhile. Otherwise raises like ``request``, or OSError.
         """
         space = disk.measure(self._runtime.directory)
         own_max_bytes = 2 * self.spec.disk_bytes
-        max_bytes = int(min(own_max_bytes, max(MIB, count_spare_bytes(space))))
+        max_bytes = int(min(own_max_bytes, max_layer_bytes, max(MIB, count_spare_bytes(space))))
 
         os.lseek(old_index.fileno(), 0, os.SEEK_SET)
         fds = [file.fileno() for file in (old_index, new_index, layer) if file is not None]
@@ -565,6 +568,7 @@ class Container:
                     "save",
                     [filter_fd, state_fd, *fds],
                     self.group.jobs_cgroup,
+                    stop,
                     memory_bytes=self.spec.memory_bytes,
                     verifies=verifies,
                     max_bytes=max_bytes,

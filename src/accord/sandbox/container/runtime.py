@@ -55,6 +55,8 @@ class UserGroup(msgspec.Struct, kw_only=True):
 
     A checkpoint keeps its permit until its archive is uploaded.
     """
+    early_save_permits: threading.Semaphore
+    """The same for checkpoints that nobody waits for. They must not hold up a job that somebody does."""
     network_throttle: CpuThrottle
     """The limit on the executor's CPU time for the connections and DNS queries of the user's containers."""
     cpu_balancer: CpuBalancer = msgspec.field(default_factory=CpuBalancer)
@@ -168,6 +170,7 @@ class Runtime:
                 images_cgroup=images_cgroup,
                 cleanup=stack.pop_all(),
                 save_permits=threading.Semaphore(2),
+                early_save_permits=threading.Semaphore(2),
                 network_throttle=CpuThrottle(self._clock),
             )
 

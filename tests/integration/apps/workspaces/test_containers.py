@@ -17,10 +17,11 @@ from accord.apps.workspaces.executor.checkpoints import Checkpoints
 from accord.apps.workspaces.executor.instance import Instance, NotStarted
 from accord.apps.workspaces.executor.judicators import Judicators
 from accord.apps.workspaces.executor.shares import SharedPool, WorkspaceDescriptors
-from accord.apps.workspaces.protocol import ListProcesses, Read, Start
+from accord.apps.workspaces.protocol import Control, ListProcesses, Read, Start
 from accord.config import SandboxSettings
 from accord.core.model.errors import (
     AccordError,
+    AlreadyDone,
     Invalid,
     OwnLimitExceeded,
     SandboxError,
@@ -34,6 +35,7 @@ from accord.sandbox.container.id_ranges import find_id_range
 from accord.sandbox.container.kill_detector import KillDetector
 from accord.sandbox.container.runtime import Runtime
 from accord.sandbox.container.self_test import run_self_test
+from accord.sandbox.container.zygote import JobFailed
 from accord.sandbox.guest.container.faults import MACHINE_ERRNOS
 from accord.sandbox.guest.container.root import HOST_BIN_DIR
 from accord.sandbox.guest.process_tree import descendants
@@ -93,7 +95,9 @@ class Box:
         self.judicators = Judicators(
             world.judicator.channel, world.judicator, "e", CLOCK, SystemIds()
         )
-        checkpoints = Checkpoints(workspace, self.container, self.judicators, threading.Event())
+        checkpoints = Checkpoints(
+            workspace, self.container, self.judicators, CLOCK, threading.Event()
+        )
         cleanup.callback(checkpoints.close)
         self.executor_stopping = threading.Event()
         self.instance = Instance(
@@ -108,10 +112,14 @@ class Box:
             fail=lambda error: pytest.fail(error.message),
             executor_stopping=self.executor_stopping,
         )
-        self._ids = map(str, itertools.count())
+        self._ids = (f"{workspace.generation}-{number}" for number in itertools.count())
 
     def start(self, command, user="root"):
         start = Start(argv=("bash", "-ec", command), cwd="/tmp", user=user, text=command)
+        return self.instance.perform(next(self._ids), start).id
+
+    def start_idle(self, *argv):
+        start = Start(argv=argv, cwd="/tmp", user="root", has_stdin=True, is_idle=True)
         return self.instance.perform(next(self._ids), start).id
 
     def wait(self, process):
@@ -414,6 +422,93 @@ def test_a_command_during_the_upload_keeps_the_checkpoint_stale(box, world):
     box.instance.save()
     assert not world.read().is_checkpoint_current
     assert not box.instance.stop(only_if_saved=True)
+
+
+@pytest.mark.parametrize("argv", [("sleep", "600"), ("tail", "-f", "/dev/null"), ("bash",)])
+def test_an_idle_command_keeps_no_container_from_moving(box, world, argv):
+    box.start_idle(*argv)
+    box.run("touch file")
+    poll_until(lambda: box.instance.observe().has_only_files)
+
+    box.instance.save_early()
+
+    assert world.read().is_checkpoint_current
+    assert not box.instance.is_in_use(math.inf)
+    assert box.instance.stop(only_if_saved=True)
+
+
+@pytest.mark.parametrize(
+    "profile",
+    ["while :; do :; done", "sleep 600; :", f"({DAEMON}); read", "exec cat"],
+    ids=["builtins", "child", "orphan", "other program"],
+)
+def test_a_shell_that_does_more_than_wait_is_not_idle(box, world, profile):
+    box.run("mkfifo ready")
+    box.start_idle("bash", "-c", f"echo > ready; {profile}")
+    box.run("read < ready")
+
+    box.instance.save_early()
+
+    assert not world.read().is_checkpoint_current
+
+
+def test_input_gives_an_idle_shell_state(box, world):
+    shell = box.start_idle("bash")
+    poll_until(lambda: box.instance.observe().has_only_files)
+    box.instance.save_early()
+
+    box.instance.perform("", Control(process=shell, data=b"state=1\n"))
+    box.instance.save_early()
+
+    assert not world.read().is_checkpoint_current
+
+
+def test_an_early_checkpoint_that_a_command_overlaps_is_discarded(box, world):
+    save = box.container.save
+
+    def save_beside_a_command(*arguments, **options):
+        box.run("touch late")
+        assert not box.container.is_frozen
+        return save(*arguments, **options)
+
+    box.container.save = save_beside_a_command
+    box.run("touch early")
+    box.instance.save_early()
+
+    assert (world.read().setup.layers, world.read().is_checkpoint_current) == ((), False)
+
+
+def test_an_early_checkpoint_takes_no_permit_that_a_restore_needs(box, world):
+    box.run("touch file")
+
+    with box.container.group.save_permits, box.container.group.save_permits:
+        box.instance.save_early()
+
+    assert world.read().is_checkpoint_current
+
+
+def test_large_changes_wait_for_a_later_checkpoint(box, world):
+    box.run("head -c 65M /dev/zero > large")
+
+    with pytest.raises(JobFailed):
+        box.instance.save_early()
+    assert not world.read().is_checkpoint_current
+
+    box.run("rm large")
+    box.instance.save_early()
+    assert world.read().is_checkpoint_current
+
+
+def test_a_new_container_does_not_run_a_command_of_its_checkpoint_again(box, create, world):
+    start = Start(argv=("bash", "-c", "echo once >> log"), cwd="/tmp", user="root")
+    box.wait(box.instance.perform("key", start).id)
+    box.instance.save_early()
+    world.update(generation=world.read().generation, is_release=True)
+
+    moved = create()
+    with pytest.raises(AlreadyDone):
+        moved.instance.perform("key", start)
+    assert moved.run("cat log") == "once\n"
 
 
 def test_a_checkpoint_whose_response_is_lost_becomes_stale_again(box, world):

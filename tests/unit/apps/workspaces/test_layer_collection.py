@@ -98,3 +98,18 @@ def test_a_new_layer_is_refused_before_its_upload(tmp_path):
     with pytest.raises(StorageFull, match="deleted files"):
         plan(small)
     plan(setup.layers[0])
+
+
+def test_early_checkpoints_leave_half_of_the_quota_for_other_files(tmp_path):
+    create_workspace(world := JudicatorHarness(tmp_path, user_storage=100_000))
+    world.machine("e", "s")
+
+    def plan_layer(size, *, is_early):
+        layer = Content(digest=Digest("0" * 64), size=size)
+        update = Update(workspace="w", generation=0, planned_layer=layer, is_early=is_early)
+        world.judicator.channel.call(WorkspaceCalls.update_workspaces, "e", Updates((update,)))
+
+    plan_layer(30_000, is_early=True)
+    plan_layer(60_000, is_early=False)
+    with pytest.raises(StorageFull):
+        plan_layer(60_000, is_early=True)
