@@ -54,7 +54,8 @@ def admit(raw_socket: socket.socket, syn: Syn, header: bytes) -> None:
 
 def reject(raw_socket: socket.socket, syn: Syn) -> None:
     """Answer as a closed port does, so that ``connect`` fails with ECONNREFUSED. Raises OSError."""
-    (_, source_port), (_, port) = syn.source, syn.destination
+    _, source_port = syn.source
+    _, port = syn.destination
     acknowledgment = (syn.sequence + 1) & 0xFFFF_FFFF
     header = _TCP_HEADER.pack(
         port, source_port, 0, acknowledgment, _TCP_LENGTH_WITHOUT_OPTIONS, _TCP_RST_ACK

@@ -43,6 +43,8 @@ from accord.system.linux_constants import O_PATH
 from accord.system.syscalls import wait_for_exit
 
 _AGENT_MEMORY_BYTES = 8 * MIB
+_MEMORY_BYTES_PER_REQUEST_BYTE = 8
+"""The agent decodes a request within the container's memory limit, and must not be killed for that."""
 _KILL_INTERVAL_SECONDS = 0.05
 _KILL_BURST_SECONDS = 2.0
 """For this long after a container reaches its memory limit, out-of-memory kills are attributed to it."""
@@ -225,9 +227,10 @@ class Container:
         This waits while the agent is frozen. Raises Invalid if the request or one of the container's own
         limits is at fault, JobFailed for any other failure, and SandboxError if the container is lost.
         """
+        max_bytes = self.spec.memory_bytes // _MEMORY_BYTES_PER_REQUEST_BYTE
         try:
             with self._request_lock:
-                response = send_request(self._connection, name, fds, arguments)
+                response = send_request(self._connection, name, fds, arguments, max_bytes=max_bytes)
         except Invalid:
             self.check_files()  # a damaged volume may lack files, or have become read-only
             raise

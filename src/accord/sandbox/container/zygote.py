@@ -142,14 +142,15 @@ def send_request(
     fds: Sequence[int],
     arguments: object,
     stop: threading.Event | None = None,
+    max_bytes: int = MAX_FRAME_BYTES,
 ) -> SandboxFrame:
     """Send a request to a fork of the zygote or to a container's pid 1, and return the response.
 
-    Raises Invalid if the request is too large or that process refuses it, JobFailed if it fails, and
-    SandboxError if it has ended.
+    Raises Invalid if the arguments' JSON exceeds ``max_bytes`` or a frame, or if that process refuses the
+    request. Raises JobFailed if it fails, and SandboxError if it has ended.
     """
     encoded = json.dumps(arguments, ensure_ascii=False).encode()
-    if len(encoded) > _MAX_ARGUMENTS_BYTES:  # a control character takes six bytes
+    if len(encoded) > min(max_bytes, _MAX_ARGUMENTS_BYTES):
         raise Invalid("The request is too large for the container. Write its data to a file.")
 
     try:

@@ -79,11 +79,11 @@ def runtime(tmp_path_factory):
 class Box:
     """A container that starts from the stored checkpoint of the world's workspace."""
 
-    def __init__(self, runtime, world, cleanup, user="ann", **spec):
+    def __init__(self, runtime, world, cleanup, user="ann", memory_bytes=128 * MIB, **spec):
         workspace = world.place()
         self.container = Container(
             runtime,
-            ContainerSpec(user=user, memory_bytes=128 * MIB, disk_bytes=100 * MIB, **spec),
+            ContainerSpec(user=user, memory_bytes=memory_bytes, disk_bytes=100 * MIB, **spec),
             CLOCK,
         )
         cleanup.callback(self.container.close)
@@ -726,9 +726,14 @@ def test_large_commands_all_run_and_are_listed_whole_while_there_is_room(box):
     assert [info.start.argv for info in listed] == [argv, ("sh",)]
 
 
-def test_a_command_that_exceeds_a_frame_of_the_agent_fails_alone(box):
+@pytest.mark.parametrize(
+    ("memory_mib", "argument_count"), [(128, 24), (16, 10)], ids=["frame", "memory"]
+)
+def test_a_command_that_is_too_large_for_the_agent_fails_alone(create, memory_mib, argument_count):
+    box = create(memory_bytes=memory_mib * MIB)
+    argument = "\N{SNAKE}" + "\1" * 65536  # JSON has six bytes for a control character
     with pytest.raises(Invalid, match="too large"):
-        box.instance.perform("large", Start(argv=("true", *["\1" * 65536] * 24), cwd="/"))
+        box.instance.perform("large", Start(argv=("true", *[argument] * argument_count), cwd="/"))
     assert box.run("echo alive") == "alive\n"
 
 

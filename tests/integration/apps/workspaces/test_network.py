@@ -246,6 +246,17 @@ def test_the_interface_has_no_neighbors_to_look_for(network):
     assert int(network.box.run(script), 16) & IFF_NOARP
 
 
+def test_monitoring_tools_find_what_they_expect(network):
+    """These are what vmstat and psutil read. The page cache's statistics stay hidden."""
+    code = """
+import fcntl, socket
+request = fcntl.ioctl(socket.socket(), 0x8919, b"eth0".ljust(40, bytes(1)))  # SIOCGIFBRDADDR
+print(socket.inet_ntoa(request[20:24]))
+"""
+    output = network.box.run(f"ls /sys/class/power_supply; cat /proc/vmstat; {python(code)}")
+    assert output == "pswpin 0\npswpout 0\n198.19.255.3\n"
+
+
 def test_a_missing_kernel_module_fails_only_a_container_that_needs_its_network(
     runtime,  # noqa: F811 - the fixture
     world,  # noqa: F811 - the fixture

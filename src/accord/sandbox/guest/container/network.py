@@ -31,6 +31,7 @@ MISSING_NETWORK_MESSAGE = (
 ROUTER_ADDRESS = "198.19.255.1"
 _CONTAINER_ADDRESS = "198.19.255.2"
 """These addresses are reserved for benchmarks (RFC 2544), so no real host has them."""
+_BROADCAST_ADDRESS = "198.19.255.3"
 _OWN_NETWORK = 0xC612_0000
 _OWN_NETMASK = 0xFFFE_0000
 """198.18.0.0/15, which has the router's address and the aliases of names."""
@@ -82,6 +83,7 @@ _IFLA_INFO_KIND = 1
 _IFLA_INFO_DATA = 2
 _VETH_INFO_PEER = 1
 _IFA_LOCAL = 2
+_IFA_BROADCAST = 4
 _RTA_OIF = 4
 _RTA_GATEWAY = 5
 _RT_TABLE_MAIN = 254
@@ -202,7 +204,9 @@ def _bring_up(netlink: _socket.socket, index: int) -> None:
 
 def _configure_interface(netlink: _socket.socket, index: int, address: str) -> None:
     header = struct.pack("BB2xI", _socket.AF_INET, _PREFIX_BITS, index)
-    _request(netlink, _RTM_NEWADDR, header + _attribute(_IFA_LOCAL, _socket.inet_aton(address)))
+    local = _attribute(_IFA_LOCAL, _socket.inet_aton(address))
+    broadcast = _attribute(_IFA_BROADCAST, _socket.inet_aton(_BROADCAST_ADDRESS))
+    _request(netlink, _RTM_NEWADDR, header + local + broadcast)
     _bring_up(netlink, index)
 
 

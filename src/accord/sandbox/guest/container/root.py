@@ -77,7 +77,6 @@ _MASKED_PATHS = (
     "/proc/scsi",
     "/proc/swaps",
     "/proc/timer_list",
-    "/proc/vmstat",
     "/proc/zoneinfo",
 )
 """The paths that are hidden from the container.
@@ -95,6 +94,11 @@ _VISIBLE_SYS_PATHS = (
 """The parts of /sys that programs read. The rest describes the host, including other users' volumes."""
 _CPUSET_FILES = ("cpuset.cpus", "cpuset.mems", "cpuset.effective_cpus", "cpuset.effective_mems")
 _BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
+_VMSTAT_TEXT = "pswpin 0\npswpout 0\n"
+"""All that the container sees of /proc/vmstat, which has the page cache's statistics too.
+
+``vmstat`` fails if the file is empty, and psutil warns without these counters.
+"""
 _DEFAULT_DIRECTORIES = {"/tmp": 0o1777, "/var/tmp": 0o1777, "/run": 0o755, "/root": 0o700}
 _DEFAULT_FILES = {
     "/etc/passwd": "root:x:0:0::/root:/bin/bash\n",
@@ -361,6 +365,8 @@ def _mount_sys(*, has_cgroup: bool) -> None:
         if is_directory(source):
             os.makedirs(_ROOT + path)
             bind(source, _ROOT + path)
+    os.makedirs(f"{_ROOT}/sys/class/power_supply")  # psutil fails without it, even with no battery
+
     if has_cgroup:
         # Runtimes such as Java's and Go's size themselves by these limits.
         hierarchies = [line.split(":")[1] for line in read_file("/proc/self/cgroup").splitlines()]
@@ -394,8 +400,13 @@ def _mount_cpuset(names: str) -> None:
 
 def _protect_kernel_files() -> None:
     bind(f"{_ROOT}/proc/sys", f"{_ROOT}/proc/sys")
-    write_file(f"{BUILD_DIR}/boot_id", read_file("/proc/sys/kernel/random/uuid"))
-    bind(f"{BUILD_DIR}/boot_id", _ROOT + _BOOT_ID_PATH)
+
+    texts = {_BOOT_ID_PATH: read_file("/proc/sys/kernel/random/uuid"), "/proc/vmstat": _VMSTAT_TEXT}
+    for path, text in texts.items():
+        if find_mode(_ROOT + path):
+            write_file(BUILD_DIR + path, text)
+            bind(BUILD_DIR + path, _ROOT + path)
+
     for path in _MASKED_PATHS:
         if is_directory(_ROOT + path):
             bind(_EMPTY, _ROOT + path)
