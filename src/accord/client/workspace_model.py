@@ -173,5 +173,6 @@ class Process:
     workspace: str
     id: str
     pid: int
+    generation: int
     first_output: Output
     """What has arrived with the response to its start."""

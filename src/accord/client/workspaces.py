@@ -63,6 +63,7 @@ class ProcessOptions(TypedDict, total=False):
     env: Mapping[str, str]
     timeout: float
     stdin: bool
+    idle: bool
     terminal: tuple[int, int] | None
     wait: float
 
@@ -206,7 +207,11 @@ class WorkspaceClient:
         started = self._send("POST", "workspaces", workspace, kind, **fields)
         output = Output.from_json(started["output"]) if started["output"] else Output()
         return Process(
-            workspace=workspace, id=started["id"], pid=started["pid"], first_output=output
+            workspace=workspace,
+            id=started["id"],
+            pid=started["pid"],
+            generation=started["generation"],
+            first_output=output,
         )
 
     def read(self, process: Process, offset: int, wait: float = LONG_READ_WAIT_SECONDS) -> Output:

@@ -35,7 +35,7 @@ def docker(
         Path | None,
         Option(
             metavar="FILE",
-            help="Append each loss, refusal and delay to this file, as a line of JSON. Default: beside "
+            help="Append each loss, refusal, move and delay to this file, as a line of JSON. Default: beside "
             "the socket.",
         ),
     ] = None,
@@ -45,6 +45,10 @@ def docker(
             "--fail-fast",
             help="End at the first loss or refusal that the container's own programs did not cause.",
         ),
+    ] = False,
+    no_moves: Annotated[
+        bool,
+        Option("--no-moves", help="Lose a container instead of moving it to another executor."),
     ] = False,
     socket: Annotated[
         Path | None,
@@ -72,6 +76,7 @@ def docker(
         default_memory_bytes=parse_memory(memory),
         ignores_cap_add=ignore_cap_add,
         fails_fast=fail_fast,
+        allows_moves=not no_moves,
         socket_path=socket,
         records_path=records,
     )

@@ -72,6 +72,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     default_memory_bytes: int
     ignores_cap_add: bool = False
     fails_fast: bool = False
+    allows_moves: bool = True
     socket_path: Path | None = None
     records_path: Path | None = None
 

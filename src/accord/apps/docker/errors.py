@@ -15,6 +15,10 @@ class Lost(DaemonError):
     """The container has lost its workspace, or never got one, so it has no result."""
 
 
+class Moved(DaemonError):
+    """A process's sandbox has ended, but its checkpoint holds everything. The next process gets another."""
+
+
 class PullFailed(DaemonError):
     """The server could not look up an image that may well exist."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 import posixpath
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 
 import msgspec
 
@@ -18,7 +18,7 @@ DAEMON_ERROR_EXIT_CODE = 125
 """What ``docker run`` exits with if the daemon fails."""
 _CRASH_SIGNALS = frozenset(map(parse_signal, ("ILL", "TRAP", "ABRT", "BUS", "FPE", "SEGV", "SYS")))
 _WAITING_PATTERN = re.compile(
-    r"(exec )?([\w/]*/)?(sleep (inf|infinity|[\d.]+[smhd]?)|tail -[fF] /dev/null)"
+    r"([\w/]*/)?(sleep (inf|infinity|[\d.]+[smhd]?)|tail -[fF] /dev/null)"
 )
 _SHELLS = ("sh", "ash", "bash", "dash")
 _SHELL_OPTION_PATTERN = re.compile(r"-[il]+|--login|--noprofile|--norc")
@@ -86,26 +86,33 @@ _NEXT_STATES = {
 }
 
 
-def find_idle_argv(argv: Sequence[str]) -> tuple[str, ...] | None:
-    """Return what can replace a command that only keeps its container alive, or None for any other.
+class IdleCommand(msgspec.Struct, frozen=True):
+    """A command that only keeps its container alive. It is a single process."""
 
-    A shell without a script is such a command until it gets input. Its replacement reads no profile, which
-    an agent may have edited.
-    """
+    argv: tuple[str, ...]
+    restart_argv: tuple[str, ...]
+    """It reads no profile, which an agent may have edited."""
+
+
+def find_idle_command(argv: tuple[str, ...]) -> IdleCommand | None:
+    """Return None unless a command only waits. A shell without a script does until it gets input."""
     if _WAITING_PATTERN.fullmatch(" ".join(argv)):
-        return (*argv,)
+        return IdleCommand(argv, argv)
 
     program, *arguments = argv
     name = posixpath.basename(program)
     if name not in _SHELLS:
         return None
     if all(map(_SHELL_OPTION_PATTERN.fullmatch, arguments)):
-        return (program, "--noprofile", "--norc") if name == "bash" else (program,)
+        no_profile = ("--noprofile", "--norc") if name == "bash" else ()
+        return IdleCommand(argv, (program, *no_profile))
 
     *options, script = arguments
     is_script = "c" in "".join(options) and all(map(_SCRIPT_OPTION_PATTERN.fullmatch, options))
+    script = script.removeprefix("exec ")
     if is_script and _WAITING_PATTERN.fullmatch(script):
-        return program, "-c", script
+        # An old dash would otherwise stay, as the parent of the command.
+        return IdleCommand((program, *options, f"exec {script}"), (program, "-c", f"exec {script}"))
     return None
 
 

@@ -1,4 +1,4 @@
-"""Tells an outage from the normal waiting for a workspace's processes, and which calls it has delayed."""
+"""Tells an outage from the normal waiting for a workspace's processes, and keeps track of delayed calls."""
 
 from __future__ import annotations
 
@@ -36,6 +36,8 @@ class OutageDetector:
         self._read_at = -math.inf
         self.count = 0
         """The number of times that an outage has delayed a request."""
+        self.is_moving = False
+        """True from the end of a sandbox until a process has started in the next."""
 
     @contextlib.contextmanager
     def watch(self, *, is_read: bool) -> Iterator[Attempt]:
@@ -82,12 +84,14 @@ class Call:
         self.is_awaited = is_awaited
         self.outage_count = outage_count
         self.started_at = started_at
+        self.is_moved = False
+        """True if it has had to wait for a move."""
         self.hurry: Callable[[], None] = lambda: None
         """Ends its long wait for the gateway, whose response tells whether there was an outage."""
 
 
 class OpenCalls:
-    """The calls of one container, so that no outage can pass for a program's timeout. Thread-safe.
+    """The calls of one container, so that no outage or move can pass for a program's timeout. Thread-safe.
 
     Args:
         on_delay: receives a delayed call's description and its whole duration in seconds.
@@ -109,11 +113,30 @@ class OpenCalls:
         """It is held during the callbacks, so that no thread overtakes another one's record."""
         self._calls: set[Call] = set()
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._calls
+
     def open(self, description: str, is_awaited: Callable[[], bool] = lambda: True) -> Call:
         call = Call(description, is_awaited, self._outages.count, self._clock.monotonic())
         with self._lock:
             self._calls.add(call)
+            call.is_moved = self._outages.is_moving
+            self._check_order()
         return call
+
+    def note_move(self) -> None:
+        """Note that the container's sandbox has ended. That has delayed every call that is open."""
+        with self._lock:
+            for call in self._calls:
+                call.is_moved = True
+            self._check_order()
+
+    def _check_order(self) -> None:
+        # A harness that goes on without a result has taken the move for the program's timeout.
+        moved = [call for call in self._calls if call.is_moved]
+        if moved and len(self._calls) > 1:
+            self._on_hang_up(min(moved, key=lambda call: call.started_at).description)
 
     def close(self, call: Call) -> None:
         """Report the call if it was delayed. Do this before passing its result on. Idempotent."""
@@ -145,7 +168,7 @@ class OpenCalls:
             self.close(call)
 
     def is_delayed(self, call: Call) -> bool:
-        return self._outages.has_outage_since(call.outage_count)
+        return call.is_moved or self._outages.has_outage_since(call.outage_count)
 
     def close_abandoned(self) -> None:
         """Close the delayed calls that nobody waits for. Their own threads may be stuck in the outage."""

@@ -1,4 +1,4 @@
-"""The losses, refusals and delays of a run, which tell a trainer whether an episode's reward counts.
+"""The losses, refusals, moves and delays of a run, which tell a trainer whether an episode's reward counts.
 
 Harnesses swallow errors. So each record is printed, and is in a file before the harness can see its effect.
 """
@@ -26,7 +26,11 @@ class Event(enum.StrEnum):
 
     LOSS = "loss"
     REFUSAL = "refusal"
+    MOVE = "move"
     DELAY = "delay"
+
+
+_VERBS = {Event.LOSS: "lost", Event.REFUSAL: "refused", Event.MOVE: "moved", Event.DELAY: "delayed"}
 
 
 class Subject(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,8 +57,9 @@ class Record(Subject, frozen=True, kw_only=True):
     """A delayed call's whole duration."""
 
     def describe(self) -> str:
-        verbs = {Event.LOSS: "lost", Event.REFUSAL: "refused", Event.DELAY: "delayed"}
-        return f"{verbs[self.event]} {super().describe()}, caused by {self.caused_by}: {self.cause}"
+        return (
+            f"{_VERBS[self.event]} {super().describe()}, caused by {self.caused_by}: {self.cause}"
+        )
 
 
 class Recorder:
@@ -92,8 +97,13 @@ class Recorder:
             if self._fails_fast and caused_by != "workspace":
                 self._abort_once("Ending the run, because of --fail-fast.")
 
+    def record_move(self, subject: Subject) -> None:
+        cause = "Its executor was drained, stopped or lost. It goes on with its files."
+        with self._lock:
+            self._write(subject, Event.MOVE, "infrastructure", cause)
+
     def record_delay(self, subject: Subject, call: str, seconds: float) -> None:
-        cause = f"With an outage, this took {seconds:.1f} s: {call}"
+        cause = f"With an outage or a move, this took {seconds:.1f} s: {call}"
         with self._lock:
             self._write(subject, Event.DELAY, "infrastructure", cause, round(seconds, 3))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import shlex
 import signal
@@ -17,6 +18,7 @@ import pytest
 from accord.client import Client
 from accord.client.workspaces import WorkspaceClient
 from tests.support.accord_docker import open_daemon, run_script
+from tests.support.command_line import accord
 from tests.support.fake_registry import run_fake_registry
 from tests.support.images import busybox_layer, make_tar
 from tests.support.requirements import require
@@ -183,19 +185,73 @@ def test_a_shell_survives_an_agents_kill_until_it_has_had_input(daemon):
 
 
 def test_too_many_running_commands_are_the_workspaces_own_loss(daemon):
-    # Long arguments reach the limit with fewer commands than their number would.
-    words = "$(printf '%0100000d ' $(seq 15))"
-    daemon.run(f"{START}; while docker exec -d box sh -c 'sleep 600' {words}; do :; done")
+    daemon.run(f"{START}; while docker exec -d box sleep 600; do :; done")
     assert LOST + "workspace" in daemon.finish()[1]
 
 
 def test_a_dead_executor_is_named_even_if_the_harness_only_removes_the_container(daemon, server):
-    daemon.run(START)
+    daemon.run("docker run -d --name box test sh -c 'sleep 600; echo result'")
     server.kill("executor")
     assert daemon.run("docker rm -f box") == "box"
     code, report = daemon.finish()
     assert code == 69
     assert LOST + "infrastructure" in report
+
+
+def wait_for_checkpoint(api):
+    poll_until(lambda: all(workspace.checkpoint_current for workspace in api.list_all()))
+
+
+def list_events(daemon):
+    return [record["event"] for record in daemon.read_records() if record["event"] != "delay"]
+
+
+def test_an_idle_container_survives_a_kill_and_a_stop_of_its_executor(daemon, server, api):
+    daemon.run("docker run -dit --name box test sh -l; docker exec box sh -c 'echo a >> /log'")
+    daemon.run("docker exec box sh -c 'echo \"echo profile >> /log\" > /etc/profile'")
+    wait_for_checkpoint(api)
+
+    server.wait_replaced("executor", server.kill("executor"))
+    daemon.run("docker exec box sh -c 'echo b >> /log'")
+    poll_until(lambda: daemon.run("docker exec box ps | grep ' sh$'"))
+    server.wait_replaced("executor", server.kill("executor", signal.SIGTERM))
+
+    assert daemon.run("docker exec box cat /log") == "a\nb"
+    assert list_events(daemon) == ["move", "move"]
+    assert daemon.finish()[0] == 0
+
+
+def test_a_draining_executor_hands_an_idle_container_over(daemon, server, api):
+    daemon.run(f"{START}; docker exec box sh -c 'echo kept > /f'")
+    (workspace,) = api.list_all()
+
+    with contextlib.ExitStack() as stack:
+        assert accord(server, "executor", "drain", workspace.executor).returncode == 0
+        stack.callback(accord, server, "executor", "release", workspace.executor)
+        api.resume(workspace.id)  # or the executor would notice only with its next lease
+        poll_until(lambda: list_events(daemon))
+
+        command = start_docker(daemon, "exec", "box", "cat", "/f")
+    assert command.communicate()[0] == b"kept\n"
+    assert list_events(daemon) == ["move"]
+
+
+def test_a_container_with_another_process_is_lost_with_its_executor(daemon, server):
+    daemon.run(f"{START}; docker exec -d box sleep 600")
+
+    server.kill("executor")
+
+    assert poll_until(lambda: list_events(daemon)) == ["loss"]
+
+
+def test_no_moves_turns_a_move_into_a_loss(server, api):
+    with open_daemon(server.url, "--memory", "128M", "--no-moves") as daemon:
+        daemon.run(START)
+
+        server.kill("executor")
+
+        assert poll_until(lambda: list_events(daemon)) == ["loss"]
+        assert daemon.finish()[0] == 69
 
 
 def test_a_copy_that_fails_on_the_clients_disk_is_named(daemon):
@@ -267,11 +323,11 @@ def test_a_start_that_the_harness_gives_up_is_named_with_the_setting(daemon, api
 
 
 def test_a_container_that_was_refused_a_connection_is_named(daemon):
-    output = daemon.run(f"{START}; docker exec box wget -q http://203.0.113.7/")
+    output = daemon.run(f"{START}; docker exec box wget -q http://1.1.1.1/")
     assert "sandbox.allowed_hosts" in output
     code, report = daemon.finish()
     assert code == 0
-    assert "container box (test) was refused connections to 203.0.113.7" in report
+    assert "container box (test) was refused connections to 1.1.1.1" in report
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])

@@ -7,7 +7,7 @@ import json
 import shlex
 import subprocess
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -137,7 +137,9 @@ def read_report(directory: Path) -> Any:
 
 
 @contextmanager
-def serve_model(scripts: Mapping[str, Sequence[str]]) -> Iterator[str]:
+def serve_model(
+    scripts: Mapping[str, Sequence[str]], think: Callable[[], None] = lambda: None
+) -> Iterator[str]:
     """Yield the URL of a chat API. It replies with the next command of the script that the prompt names."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -149,6 +151,8 @@ def serve_model(scripts: Mapping[str, Sequence[str]]) -> Iterator[str]:
             call = {"id": f"call-{step}", "type": "function", "function": function}
             message = {"role": "assistant", "content": "", "tool_calls": [call]}
             choice = {"index": 0, "finish_reason": "tool_calls", "message": message}
+
+            think()
             self.send_response(200)
             self.send_header("Content-Type", "application/json")
             self.end_headers()

@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 
-from accord.apps.docker.lifecycle import Ending, State, Status, find_idle_argv
+from accord.apps.docker.lifecycle import Ending, State, Status, find_idle_command
 from accord.client.workspace_model import End
 
 KILLED = End(signal=9)
@@ -87,13 +87,16 @@ def test_a_state_has_dockers_name(state, has_started, status):
     [
         ("sleep 2h", "sleep 2h"),
         ("/usr/bin/tail -f /dev/null", "/usr/bin/tail -f /dev/null"),
-        ("bash -lc 'sleep infinity'", "bash -c 'sleep infinity'"),
+        ("bash -lc 'sleep infinity'", "bash -c 'exec sleep infinity'"),
         ("/bin/bash -l", "/bin/bash --noprofile --norc"),
         ("sh", "sh"),
     ],
 )
 def test_a_command_that_only_waits_can_be_replaced_without_a_profile(command, replacement):
-    assert find_idle_argv(shlex.split(command)) == (*shlex.split(replacement),)
+    idle = find_idle_command((*shlex.split(command),))
+
+    assert idle
+    assert shlex.join(idle.restart_argv) == replacement
 
 
 @pytest.mark.parametrize(
@@ -110,4 +113,4 @@ def test_a_command_that_only_waits_can_be_replaced_without_a_profile(command, re
     ],
 )
 def test_any_other_command_has_state(command):
-    assert find_idle_argv(shlex.split(command)) is None
+    assert find_idle_command((*shlex.split(command),)) is None

@@ -99,3 +99,33 @@ def test_a_removal_reports_the_delayed_calls_that_are_still_open(detector, clock
     calls.close_all()
 
     assert reports == [("forgotten", 30)]
+
+
+def test_a_move_delays_the_open_call_and_those_until_its_end(detector, clock, calls, reports):
+    with calls.track("open"):
+        clock.advance(2)
+        calls.note_move()
+
+    detector.is_moving = True
+    with calls.track("during"):
+        clock.advance(1)
+
+    detector.is_moving = False
+    with calls.track("after"):
+        clock.advance(1)
+
+    assert reports == [("open", 2), ("during", 1)]
+
+
+@pytest.mark.parametrize("is_noticed_first", [True, False])
+def test_going_on_without_a_moved_calls_result_is_a_hang_up(
+    clock, calls, reports, is_noticed_first
+):
+    calls.open("first")
+    clock.advance(1)
+
+    steps = [calls.note_move, lambda: calls.open("next")]
+    for step in steps if is_noticed_first else reversed(steps):
+        step()
+
+    assert reports == ["first"]

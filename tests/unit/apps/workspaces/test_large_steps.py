@@ -62,7 +62,8 @@ def test_the_pages_of_e2b_have_each_sandbox_once(filled, order, expected):
         found += [item["sandboxID"] for item in response.json]
         token = response.headers.get("X-Next-Token")
 
-    assert (found, token) == (expected, None)
+    assert found == expected
+    assert not token
 
 
 def test_the_number_of_workspaces_follows_from_the_storage_quota(site, monkeypatch):
