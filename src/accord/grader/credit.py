@@ -16,8 +16,8 @@ from accord.core.grading.cases import MAX_TIMEOUTS_MESSAGE
 from accord.core.grading.function_tests import SKIPPED_SHARE
 from accord.grader.kinds.base import Stage
 from accord.grader.outcomes import SampleResult
-from accord.grader.session import Session
-from accord.grader.tasks import ProgramToJudge
+from accord.grader.runner import TaskRunner
+from accord.grader.tasks import ProgramToJudge, TaskBuilder
 
 
 class Credit(msgspec.Struct, frozen=True):
@@ -37,7 +37,11 @@ def count_passed(outcome: SampleResult, total: int) -> Credit:
 
 
 def add_partial_credit(
-    session: Session, name: str, programs: Sequence[ProgramToJudge], first: Sequence[Credit]
+    builder: TaskBuilder,
+    runner: TaskRunner,
+    name: str,
+    programs: Sequence[ProgramToJudge],
+    first: Sequence[Credit],
 ) -> list[Credit]:
     """Run the second tasks as a batch with this name. Raises the errors of the runner."""
     results = list(first)
@@ -47,13 +51,14 @@ def add_partial_credit(
         if program.stage is not Stage.TOGETHER or outcome.passed or _forfeits_credit(outcome):
             continue
         stage = Stage.APART
-        if program.problem.tests.has_first_test_timed_out(outcome):
+        is_silent = outcome.never_answered and not outcome.points
+        if is_silent and program.problem.tests.is_in_first_test(outcome.failed_line):
             stage = Stage.APART_AFTER_TIMEOUT
-        if stage is Stage.APART_AFTER_TIMEOUT and session.builder.options.max_timeouts == 1:
+        if stage is Stage.APART_AFTER_TIMEOUT and builder.options.max_timeouts == 1:
             results[index] = replace(credit, outcome=_note_cut(outcome))
         else:
-            tasks[index] = session.builder.build(replace(program, stage=stage))
-    for index, parts in zip(tasks, session.runner.run(name, list(tasks.values())), strict=True):
+            tasks[index] = builder.build(replace(program, stage=stage))
+    for index, parts in zip(tasks, runner.run(name, list(tasks.values())), strict=True):
         results[index] = _count_parts(first[index], parts)
     return results
 

@@ -1,4 +1,4 @@
-"""The labels from which the website shows a grader's calls. ``outcomes.py`` has those of each sample."""
+"""The labels from which the website shows a grader's calls, and what each task judges."""
 
 from __future__ import annotations
 
@@ -21,6 +21,21 @@ COPY_COUNT_LABEL = "copies"
 """The number of equal replies that a task judges, if there are several."""
 FOLLOWS_LABEL = "follows"
 """The label of a batch in which samples are judged again. Its value is the id of the first batch."""
+
+LANGUAGE_LABEL = "language"
+DIFFICULTY_LABEL = "difficulty"
+UNISOLATED_LABEL = "unisolated"
+"""The label of a task whose tests are not isolated. Its value is the reason."""
+PROBLEM_LABEL = "problem"
+SAMPLE_LABEL = "sample"
+TESTS_LABEL = "tests"
+"""The label with a digest of the problem's tests."""
+LIMITS_LABEL = "limits"
+CODE_LABEL = "code"
+"""The label with the path of the source file that has the sample's code."""
+REFUSAL_LABEL = "refusal"
+"""The label of a task that stands for a reply without code. Its value is the reason."""
+
 _MAX_COUNTERS = 4096
 
 _counters: Memo[itertools.count[int]] = Memo(_MAX_COUNTERS)

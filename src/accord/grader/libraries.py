@@ -15,9 +15,9 @@ from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.grader.benchmark_libraries import build_library_check, format_install_command
 from accord.grader.contents import Fields
 from accord.grader.errors import MissingLibrary, NoVerdict
-from accord.grader.formats.problems import Problem
 from accord.grader.memo import Memo
 from accord.grader.options import TaskOptions
+from accord.grader.problem import Problem
 from accord.grader.runner import TaskRunner
 
 _MAX_CACHED_ANSWERS = 10_000

@@ -1,4 +1,4 @@
-"""The outcome of each sample, and the labels that tell the evaluation's page what its tasks are."""
+"""The outcome of each sample."""
 
 from __future__ import annotations
 
@@ -14,20 +14,17 @@ from accord.core.grading.function_tests import NO_ANSWER_CHECK
 from accord.core.lifecycle.status import Reason, display_status_of
 from accord.core.model.failures import FAILURE_KINDS, KILLS_EXECUTORS_MESSAGE
 from accord.core.model.result import TestIsolation
+from accord.grader.labels import (
+    CODE_LABEL,
+    DIFFICULTY_LABEL,
+    LANGUAGE_LABEL,
+    LIMITS_LABEL,
+    PROBLEM_LABEL,
+    REFUSAL_LABEL,
+    TESTS_LABEL,
+    UNISOLATED_LABEL,
+)
 
-LANGUAGE_LABEL = "language"
-DIFFICULTY_LABEL = "difficulty"
-UNISOLATED_LABEL = "unisolated"
-"""The label of a task whose tests are not isolated. Its value is the reason."""
-PROBLEM_LABEL = "problem"
-SAMPLE_LABEL = "sample"
-TESTS_LABEL = "tests"
-"""The label with a digest of the problem's tests."""
-LIMITS_LABEL = "limits"
-CODE_LABEL = "code"
-"""The label with the path of the source file that has the sample's code."""
-REFUSAL_LABEL = "refusal"
-"""The label of a task that stands for a reply without code. Its value is the reason."""
 _DESCRIPTION_BY_CODE = {kind.code: kind.description for kind in FAILURE_KINDS}
 _LINE_PATTERN = re.compile(r"line ([0-9]{1,9})")
 _CHUNK_CALL_PATTERN = re.compile(r"accord_call_all\(.*\)(?= did not return| hit the )")

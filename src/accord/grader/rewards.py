@@ -21,12 +21,13 @@ from accord.grader.errors import BrokenProblem, DataError, MissingField, locate_
 from accord.grader.extraction import Code
 from accord.grader.formats.encodings import to_builtins
 from accord.grader.formats.fields import Document, FieldPaths, Row
-from accord.grader.formats.problems import MISSING_TESTS_WARNING, Problem, read_id, read_problem
+from accord.grader.formats.problems import MISSING_TESTS_WARNING, read_id, read_problem
 from accord.grader.kinds.base import Stage
 from accord.grader.labels import Call
 from accord.grader.memo import Memo
 from accord.grader.messages import Reply
 from accord.grader.options import ReadOptions, TaskOptions
+from accord.grader.problem import Problem
 from accord.grader.reasoning import (
     UNOPENED_REASONING_WARNING,
     closes_unopened_reasoning,
@@ -271,7 +272,7 @@ class RewardPipeline:
         results = list(map(count_passed, outcomes, totals))
         if self._options.partial_credit:
             name = f"{call.name}, partial credit"
-            results = add_partial_credit(self._session, name, distinct, results)
+            results = add_partial_credit(builder, self._session.runner, name, distinct, results)
         return {
             index: self._build_reward(programs[index], credit)
             for group, credit in zip(groups, results, strict=True)

@@ -10,13 +10,13 @@ import msgspec
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.result import TestIsolation
 from accord.core.model.units import format_size
-from accord.grader import outcomes
+from accord.grader import labels
 from accord.grader.contents import ContentStore, Fields
 from accord.grader.extraction import Code
-from accord.grader.formats.problems import Problem
 from accord.grader.kinds.base import Files, RunMode, Stage, Tests
 from accord.grader.memo import Memo
 from accord.grader.options import TaskOptions
+from accord.grader.problem import Problem
 
 _MIN_WALL_SECONDS = 1.0
 """A lower limit from a solution bounds only CPU time, which a busy machine measures more exactly."""
@@ -122,17 +122,17 @@ def _build_labels(program: ProgramToJudge, mode: RunMode, code_path: str) -> dic
     problem = program.problem
     tests = problem.tests
     memory = tests.choose_limits(mode).get("memory", DEFAULT_EXECUTE_LIMITS.memory)
-    labels = {
-        outcomes.PROBLEM_LABEL: problem.name,
-        outcomes.SAMPLE_LABEL: program.name,
-        outcomes.LANGUAGE_LABEL: program.language,
-        outcomes.DIFFICULTY_LABEL: problem.difficulty,
-        outcomes.TESTS_LABEL: problem.tests_digest[:16],
-        outcomes.LIMITS_LABEL: f"{tests.choose_seconds(mode):g} s, {format_size(memory)}",
-        outcomes.REFUSAL_LABEL: program.code.refusal,
-        outcomes.CODE_LABEL: code_path,
+    values = {
+        labels.PROBLEM_LABEL: problem.name,
+        labels.SAMPLE_LABEL: program.name,
+        labels.LANGUAGE_LABEL: program.language,
+        labels.DIFFICULTY_LABEL: problem.difficulty,
+        labels.TESTS_LABEL: problem.tests_digest[:16],
+        labels.LIMITS_LABEL: f"{tests.choose_seconds(mode):g} s, {format_size(memory)}",
+        labels.REFUSAL_LABEL: program.code.refusal,
+        labels.CODE_LABEL: code_path,
     }
     if program.isolation and not tests.is_always_isolated:
         reason = "".join(filter(str.isprintable, program.isolation.reason))
-        labels[outcomes.UNISOLATED_LABEL] = reason[:_MAX_LABEL_CHARS]
-    return {name: value for name, value in labels.items() if value}
+        values[labels.UNISOLATED_LABEL] = reason[:_MAX_LABEL_CHARS]
+    return {name: value for name, value in values.items() if value}

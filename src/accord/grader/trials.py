@@ -14,11 +14,11 @@ from accord.core.model.result import TestIsolation, Verdict
 from accord.grader.decisions import Decision, DecisionCache, Flaw
 from accord.grader.errors import DataError
 from accord.grader.extraction import Code
-from accord.grader.formats.problems import MAX_TRIED_SOLUTIONS, Problem
 from accord.grader.kinds.base import DATA_ISOLATION, Stage, make_unisolated
 from accord.grader.libraries import LibraryChecker
 from accord.grader.memo import Memo
 from accord.grader.outcomes import SampleResult
+from accord.grader.problem import MAX_TRIED_SOLUTIONS, Problem
 from accord.grader.runner import TaskRunner
 from accord.grader.tasks import ProgramToJudge, TaskBuilder
 

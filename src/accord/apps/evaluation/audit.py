@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from accord.grader.decisions import Decision, Flaw
 from accord.grader.extraction import Code
-from accord.grader.formats.problems import Problem
 from accord.grader.outcomes import SampleResult
+from accord.grader.problem import Problem
 from accord.grader.session import Session
 from accord.grader.tasks import ProgramToJudge
 from accord.grader.trials import plan_program

@@ -26,7 +26,8 @@ from accord.grader.decisions import Flaw
 from accord.grader.errors import DataError, MissingField, locate_errors
 from accord.grader.formats.documents import ROWS_ROLE, read_documents
 from accord.grader.formats.fields import USUAL_NAMES, Row
-from accord.grader.formats.problems import MAX_TRIED_SOLUTIONS, Problem, read_id, read_problem
+from accord.grader.formats.problems import read_id, read_problem
+from accord.grader.problem import MAX_TRIED_SOLUTIONS, Problem
 from accord.grader.session import Session
 from accord.system.clock import SystemClock
 

@@ -17,10 +17,11 @@ from accord.grader.formats.encodings import convert
 from accord.grader.formats.fields import USUAL_NAMES, Document, FieldPaths, Row
 from accord.grader.formats.layouts import MBPP_PREFIX
 from accord.grader.formats.multipl_e import is_multipl_e
-from accord.grader.formats.problems import Problem, read_id, read_problem
+from accord.grader.formats.problems import read_id, read_problem
 from accord.grader.kinds.multipl_e import LANGUAGE_BY_ALIAS
 from accord.grader.messages import Reply, is_message
 from accord.grader.options import ReadOptions
+from accord.grader.problem import Problem
 from accord.grader.reasoning import closes_unopened_reasoning, ends_in_reasoning, open_reasoning
 
 _WHOLE_PROGRAM_FIELDS = ("solution", "code_list", "output", GENERATIONS_FIELD)

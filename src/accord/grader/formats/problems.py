@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import functools
 import hashlib
 import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 from accord.grader import python_source
 from accord.grader.contents import ContentStore
 from accord.grader.errors import DataError
-from accord.grader.extraction import Code
 from accord.grader.formats import contests
 from accord.grader.formats.comparisons import parse_compare_option
 from accord.grader.formats.encodings import MAX_PARSED_CHARS, convert, decode_text
@@ -24,55 +20,14 @@ from accord.grader.formats.pairs import has_outputs
 from accord.grader.formats.sources import ProblemSource
 from accord.grader.kinds.base import Tests, read_language
 from accord.grader.options import ReadOptions
+from accord.grader.problem import MAX_TRIED_SOLUTIONS, Problem
 
-MAX_TRIED_SOLUTIONS = 3
-"""A problem is broken if this many of its solutions fail. Scraped lists have some for Python 2."""
 MISSING_TESTS_WARNING = (
     "Some rows have only a part of their problem's tests, so wrong replies can pass. To list them: "
     'accord dataset audit FILE. To add the rest, see "Codeforces" in the guide to rewards.'
 )
 _MAX_ID_CHARS = 100
 _CODECONTESTS_PYTHON = (3, "PYTHON3")
-
-
-class Problem(msgspec.Struct, frozen=True, kw_only=True, dict=True):
-    """A row's tests, with what else judging needs."""
-
-    id: str
-    """Empty if the row has none."""
-    difficulty: str
-    language: str
-    """The language of the replies."""
-    tests: Tests
-    solutions: tuple[Code, ...]
-    solution_language: str
-    solution_field: str
-    missing_tests: str
-    """Which of the problem's tests the row lacks, if it shows that. Wrong replies may then pass."""
-
-    @functools.cached_property
-    def tests_digest(self) -> str:
-        return hashlib.sha256(repr(self.tests).encode()).hexdigest()
-
-    @functools.cached_property
-    def digest(self) -> str:
-        """Covers everything from which the problem is found broken or sound."""
-        parts = (
-            self.tests_digest,
-            self.language,
-            self.solution_language,
-            self.solutions[:MAX_TRIED_SOLUTIONS],
-        )
-        return hashlib.sha256(repr(parts).encode()).hexdigest()
-
-    @property
-    def languages(self) -> list[str]:
-        """The languages of the replies, the solutions and the checker."""
-        return sorted({self.language, self.solution_language, self.tests.checker_language} - {""})
-
-    @property
-    def name(self) -> str:
-        return self.id or self.tests_digest[:12]
 
 
 def build_read_options(

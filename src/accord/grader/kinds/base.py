@@ -20,7 +20,6 @@ from accord.grader.errors import DataError
 from accord.grader.extraction import Code
 from accord.grader.messages import Reply
 from accord.grader.options import TaskOptions
-from accord.grader.outcomes import SampleResult
 
 DATA_ISOLATION = TestIsolation(isolated=True, used_interface=())
 """How inputs and outputs are tested. They are only data, so no solution has to decide that."""
@@ -134,9 +133,9 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
         """Return the number of tests for partial credit. A test case may have several."""
         return self.count_cases()
 
-    def has_first_test_timed_out(self, outcome: SampleResult) -> bool:
-        """Return whether a run of all tests together shows that the first would time out by itself."""
-        return outcome.never_answered and not outcome.points
+    def is_in_first_test(self, line: int) -> bool:
+        """Return whether the first test by itself runs this line of the whole. 0 is an unknown line."""
+        return True
 
     # -- trials ------------------------------------------------------------------------------
 

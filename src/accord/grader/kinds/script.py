@@ -14,7 +14,6 @@ from accord.grader.extraction import Code, extract_code
 from accord.grader.kinds.base import Files, RunMode, choose_memory, make_unisolated
 from accord.grader.kinds.functions import FunctionTests, write_stubs
 from accord.grader.messages import Reply
-from accord.grader.outcomes import SampleResult
 from accord.grader.scaffolds import Scaffold
 from accord.grader.splitting import is_in_first_part, split_scripts
 
@@ -56,12 +55,9 @@ class ScriptTests(FunctionTests, frozen=True, kw_only=True):
     def count_tests(self) -> int:
         return len(split_scripts(self.scripts, self.scaffold.entry_points))
 
-    def has_first_test_timed_out(self, outcome: SampleResult) -> bool:
+    def is_in_first_test(self, line: int) -> bool:
         # Earlier tests may have been skipped, or have passed without an answer, as in: assert callable(f)
-        line = outcome.failed_line
-        return super().has_first_test_timed_out(outcome) and (
-            not line or is_in_first_part(self.scripts[0], self.scaffold.entry_points, line)
-        )
+        return not line or is_in_first_part(self.scripts[0], self.scaffold.entry_points, line)
 
     def describe_interface(self, isolation: TestIsolation) -> Fields:
         if isolation.used_interface is None:  # no solution has shown it
