@@ -22,16 +22,16 @@ from accord.grader.formats.fields import USUAL_NAMES, check_roles
 from accord.grader.formats.problems import build_read_options
 from accord.grader.labels import start_call
 from accord.grader.memo import Memo
-from accord.grader.messages import Reply
 from accord.grader.metrics import compute_shares
 from accord.grader.options import TaskOptions
+from accord.grader.replies.messages import Reply
 from accord.grader.rewards import GraderOptions, Reward, RewardPipeline
-from accord.grader.runner import (
+from accord.grader.servers import ServerGroup
+from accord.grader.verdicts.runner import (
     DEFAULT_OUTAGE_TIMEOUT_SECONDS,
     DEFAULT_TTL_SECONDS,
     call_cancelled,
 )
-from accord.grader.servers import ServerGroup
 
 _MAX_ASYNC_CALLS = 64
 """Further calls wait for their turn. A gateway allows each user 100 connections."""

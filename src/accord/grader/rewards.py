@@ -15,29 +15,29 @@ from accord.client.errors import hide_password
 from accord.client.model import FailingVerdict
 from accord.core.lifecycle.sandbox_advice import LANDLOCK_ADVICE, names_denial
 from accord.core.model.result import TestIsolation
-from accord.grader.credit import Credit, add_partial_credit, count_passed
-from accord.grader.decisions import Decision, Flaw
 from accord.grader.errors import BrokenProblem, DataError, MissingField, locate_errors
-from accord.grader.extraction import Code
 from accord.grader.formats.encodings import to_builtins
 from accord.grader.formats.fields import Document, FieldPaths, Row
 from accord.grader.formats.problems import MISSING_TESTS_WARNING, read_id, read_problem
-from accord.grader.kinds.base import Stage
 from accord.grader.labels import Call
 from accord.grader.memo import Memo
-from accord.grader.messages import Reply
 from accord.grader.options import ReadOptions, TaskOptions
-from accord.grader.problem import Problem
-from accord.grader.reasoning import (
+from accord.grader.replies.extraction import Code
+from accord.grader.replies.messages import Reply
+from accord.grader.replies.reasoning import (
     UNOPENED_REASONING_WARNING,
     closes_unopened_reasoning,
     ends_in_reasoning,
     open_reasoning,
 )
-from accord.grader.runner import Outage, TaskRunner, log
 from accord.grader.session import Session
-from accord.grader.tasks import ProgramToJudge
-from accord.grader.trials import plan_program
+from accord.grader.tasks.builder import ProgramToJudge
+from accord.grader.tasks.kinds.base import Stage
+from accord.grader.tasks.problem import Problem
+from accord.grader.trials.decisions import Decision, Flaw
+from accord.grader.trials.validator import plan_program
+from accord.grader.verdicts.credit import Credit, add_partial_credit, count_passed
+from accord.grader.verdicts.runner import Outage, TaskRunner, log
 
 _MAX_RESUBMISSIONS = 5
 _MAX_CACHED_ROWS = 4096

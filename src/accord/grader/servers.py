@@ -19,9 +19,15 @@ from accord.grader.errors import MissingLibrary, ServersDiffer
 from accord.grader.formats.fields import select_test_fields
 from accord.grader.labels import Call
 from accord.grader.memo import Memo
-from accord.grader.problem import Problem
 from accord.grader.rewards import GraderOptions, Reward, RewardPipeline, digest_fields, read_row
-from accord.grader.runner import Outage, call_cancelled, find_outage, log, raise_if_cancelled
+from accord.grader.tasks.problem import Problem
+from accord.grader.verdicts.runner import (
+    Outage,
+    call_cancelled,
+    find_outage,
+    log,
+    raise_if_cancelled,
+)
 from accord.system.clock import SystemClock
 
 _PROBE_INTERVAL_SECONDS = 1.0

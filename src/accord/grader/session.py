@@ -6,12 +6,12 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import IO
 
-from accord.grader.contents import ContentStore
-from accord.grader.libraries import LibraryChecker
 from accord.grader.options import TaskOptions
-from accord.grader.runner import TaskRunner
-from accord.grader.tasks import TaskBuilder
-from accord.grader.trials import ProblemValidator
+from accord.grader.tasks.builder import TaskBuilder
+from accord.grader.tasks.contents import ContentStore
+from accord.grader.trials.libraries import LibraryChecker
+from accord.grader.trials.validator import ProblemValidator
+from accord.grader.verdicts.runner import TaskRunner
 
 
 class Session:

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from accord.client import Client
-from accord.grader import Grader, runner
+from accord.grader import Grader
+from accord.grader.verdicts import runner
 from tests.e2e.grader.test_grader import grade
 
 COUNT = 6

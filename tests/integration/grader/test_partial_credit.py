@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from accord.grader.splitting import split_scripts
+from accord.grader.tasks.splitting import split_scripts
 from tests.integration.sandbox.test_defined_tests import run_tester
 
 RIGHT = "def f(n): return 2 * n"

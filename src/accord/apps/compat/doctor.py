@@ -23,7 +23,7 @@ from accord.config import Settings
 from accord.core.model.errors import AccordError
 from accord.core.model.languages import PRESETS
 from accord.executor.probe import probe_languages
-from accord.grader.benchmark_libraries import (
+from accord.grader.trials.benchmark_libraries import (
     build_library_check,
     format_install_command,
     list_runnable_languages,

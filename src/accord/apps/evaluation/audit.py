@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from accord.grader.decisions import Decision, Flaw
-from accord.grader.extraction import Code
-from accord.grader.outcomes import SampleResult
-from accord.grader.problem import Problem
+from accord.grader.replies.extraction import Code
 from accord.grader.session import Session
-from accord.grader.tasks import ProgramToJudge
-from accord.grader.trials import plan_program
+from accord.grader.tasks.builder import ProgramToJudge
+from accord.grader.tasks.problem import Problem
+from accord.grader.trials.decisions import Decision, Flaw
+from accord.grader.trials.validator import plan_program
+from accord.grader.verdicts.outcomes import SampleResult
 
 Flaws = dict[Flaw, str]
 """The flaws of a problem, each with its evidence."""

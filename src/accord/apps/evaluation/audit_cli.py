@@ -22,13 +22,13 @@ from accord.cli.options import Json, Quiet, Token, Url
 from accord.cli.output import escape_unprintable, print_fields, print_json
 from accord.cli.progress import ProgressDisplay, ProgressState, create_progress_display
 from accord.core.model.units import pluralize
-from accord.grader.decisions import Flaw
 from accord.grader.errors import DataError, MissingField, locate_errors
 from accord.grader.formats.documents import ROWS_ROLE, read_documents
 from accord.grader.formats.fields import USUAL_NAMES, Row
 from accord.grader.formats.problems import read_id, read_problem
-from accord.grader.problem import MAX_TRIED_SOLUTIONS, Problem
 from accord.grader.session import Session
+from accord.grader.tasks.problem import MAX_TRIED_SOLUTIONS, Problem
+from accord.grader.trials.decisions import Flaw
 from accord.system.clock import SystemClock
 
 _MAX_LISTED_PROBLEMS = 10

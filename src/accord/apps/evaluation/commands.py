@@ -39,7 +39,7 @@ from accord.cli.output import (
 )
 from accord.client import Batch, Client, NotFound
 from accord.grader.labels import FOLLOWS_LABEL
-from accord.grader.outcomes import SampleResult
+from accord.grader.verdicts.outcomes import SampleResult
 from accord.system import user_cache
 
 _CACHE_KIND = "scores"

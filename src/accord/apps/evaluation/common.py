@@ -23,8 +23,8 @@ from accord.grader.formats.encodings import MAX_INTEGER_DIGITS
 from accord.grader.formats.fields import FieldPaths, check_roles
 from accord.grader.formats.problems import build_read_options
 from accord.grader.options import ReadOptions, TaskOptions
-from accord.grader.runner import TaskRunner, log
 from accord.grader.session import Session
+from accord.grader.verdicts.runner import TaskRunner, log
 
 PROBLEMS_PER_ROUND = 500
 """So many problems are tried together. Their decisions are then saved, and survive an interruption."""

@@ -11,7 +11,7 @@ from accord.apps.evaluation.scores import estimate_difference_interval, estimate
 from accord.apps.evaluation.summaries import ProblemSummary, StoredEvaluation, Summary
 from accord.core.model.errors import Invalid
 from accord.core.model.units import pluralize
-from accord.grader.outcomes import SampleResult
+from accord.grader.verdicts.outcomes import SampleResult
 
 
 class ProblemPair(msgspec.Struct, frozen=True, kw_only=True):

@@ -14,8 +14,8 @@ import msgspec
 from accord.cli.progress import ProgressDisplay, ProgressState, batch_progress
 from accord.client import Batch, Client
 from accord.grader.labels import FOLLOWS_LABEL
-from accord.grader.outcomes import NOT_SUBMITTED, SampleResult, read_outcome
-from accord.grader.tasks import ProgramToJudge, TaskBuilder
+from accord.grader.tasks.builder import ProgramToJudge, TaskBuilder
+from accord.grader.verdicts.outcomes import NOT_SUBMITTED, SampleResult, read_outcome
 
 _TASKS_PER_REQUEST = 100
 """The server looks up the files of each task's test cases before it responds."""

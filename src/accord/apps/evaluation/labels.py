@@ -1,4 +1,4 @@
-"""The labels of an evaluation's batches. Those of its tasks are in ``accord.grader.outcomes``."""
+"""The labels of an evaluation's batches. Those of its tasks are in ``accord.grader.verdicts.outcomes``."""
 
 BATCH_LABELS = {"app": "eval"}
 KS_LABEL = "k"

@@ -39,7 +39,7 @@ from accord.gateway.http.fairness import yield_to_others
 from accord.gateway.http.parsing import QueryModel
 from accord.gateway.web.widgets.highlight import highlight_lines
 from accord.grader.labels import FOLLOWS_LABEL, PROBLEM_LABEL, SAMPLE_LABEL
-from accord.grader.outcomes import SampleResult, read_outcome
+from accord.grader.verdicts.outcomes import SampleResult, read_outcome
 
 MAX_PAGE_SAMPLES = 1000
 MAX_PAGE_EVALUATIONS = 25

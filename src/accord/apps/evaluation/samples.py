@@ -9,20 +9,24 @@ from typing import Any
 
 import msgspec
 
-from accord.grader.contents import ContentStore
 from accord.grader.errors import DataError, MissingField, locate_errors
-from accord.grader.extraction import Code
 from accord.grader.formats.documents import GENERATIONS_FIELD, ROWS_ROLE, read_documents
 from accord.grader.formats.encodings import convert
 from accord.grader.formats.fields import USUAL_NAMES, Document, FieldPaths, Row
 from accord.grader.formats.layouts import MBPP_PREFIX
 from accord.grader.formats.multipl_e import is_multipl_e
 from accord.grader.formats.problems import read_id, read_problem
-from accord.grader.kinds.multipl_e import LANGUAGE_BY_ALIAS
-from accord.grader.messages import Reply, is_message
 from accord.grader.options import ReadOptions
-from accord.grader.problem import Problem
-from accord.grader.reasoning import closes_unopened_reasoning, ends_in_reasoning, open_reasoning
+from accord.grader.replies.extraction import Code
+from accord.grader.replies.messages import Reply, is_message
+from accord.grader.replies.reasoning import (
+    closes_unopened_reasoning,
+    ends_in_reasoning,
+    open_reasoning,
+)
+from accord.grader.tasks.contents import ContentStore
+from accord.grader.tasks.kinds.multipl_e import LANGUAGE_BY_ALIAS
+from accord.grader.tasks.problem import Problem
 
 _WHOLE_PROGRAM_FIELDS = ("solution", "code_list", "output", GENERATIONS_FIELD)
 """In these fields, a sample for MultiPL-E includes its prompt."""

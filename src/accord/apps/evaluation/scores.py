@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from accord.grader.outcomes import SampleResult
+from accord.grader.verdicts.outcomes import SampleResult
 
 DEFAULT_KS = (1, 10, 100)
 _Z_95_PERCENT = statistics.NormalDist().inv_cdf(0.975)

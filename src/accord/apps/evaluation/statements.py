@@ -9,10 +9,10 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from accord.grader.decisions import Flaw
 from accord.grader.formats.fields import Row
-from accord.grader.kinds.base import Leniency, Tests
-from accord.grader.messages import is_message, is_model_message, read_message_text
+from accord.grader.replies.messages import is_message, is_model_message, read_message_text
+from accord.grader.tasks.kinds.base import Leniency, Tests
+from accord.grader.trials.decisions import Flaw
 
 _MAX_SENTENCE_CHARS = 1000
 """Longer ones are examples or tables. This bounds the time of the patterns."""

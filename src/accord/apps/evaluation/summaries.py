@@ -20,7 +20,7 @@ from accord.apps.evaluation.scores import DEFAULT_KS, Score, break_down, compute
 from accord.client.model import Batch
 from accord.core.model.units import pluralize
 from accord.grader.labels import FOLLOWS_LABEL, SAMPLE_LABEL
-from accord.grader.outcomes import SampleResult, read_outcome
+from accord.grader.verdicts.outcomes import SampleResult, read_outcome
 
 LABEL_FILTERS = [f"{key}:{value}" for key, value in BATCH_LABELS.items()]
 """Selects evaluations and their follow-up batches from a list of batches."""

@@ -43,7 +43,7 @@ from accord.executor.cache.environments import DEFAULT_CACHE_BYTES, EnvironmentC
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.host_info import find_toolchain_architecture
 from accord.executor.toolchains import DEFAULT_PATH, Toolchains, run_probe, sandbox_env
-from accord.grader.benchmark_libraries import build_library_check
+from accord.grader.trials.benchmark_libraries import build_library_check
 from accord.ports.sandbox import Command, ImageRoot, Mount, SandboxProvider
 from accord.programs import conda_forge, debian
 from accord.sandbox.diagnose import find_level_obstacle

@@ -7,12 +7,12 @@ from pathlib import Path
 
 from accord.client.programs import load_checker
 from accord.grader import python_source
-from accord.grader.contents import ContentStore, Fields
 from accord.grader.errors import DataError
 from accord.grader.formats.encodings import MAX_PARSED_CHARS, convert
 from accord.grader.formats.sources import ProblemSource
 from accord.grader.guest.checker_adapter import CHECKER_PATH
-from accord.grader.kinds.base import read_guest_file, read_language
+from accord.grader.tasks.contents import ContentStore, Fields
+from accord.grader.tasks.kinds.base import read_guest_file, read_language
 
 _FILE_NAME_PATTERN = re.compile(r"[\w./\\-]{1,200}")
 _TESTLIB_HEADER = "testlib.h"

@@ -21,7 +21,7 @@ from accord.grader.formats.pairs import (
     list_pairs,
 )
 from accord.grader.formats.sources import ProblemSource
-from accord.grader.kinds.stdin import StdinTests
+from accord.grader.tasks.kinds.stdin import StdinTests
 
 _HARNESS = Harness(prelude="none", seconds=10.0, ignores_case_of_yes_no=True)
 """Each published row has its own limits."""

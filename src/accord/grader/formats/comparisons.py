@@ -11,11 +11,11 @@ import msgspec
 from accord.core.model.errors import Invalid
 from accord.core.model.serialization import check_constraints
 from accord.core.model.spec import ExpectedOutput, shorthand_types
-from accord.grader.contents import ContentStore, Fields
 from accord.grader.formats.checkers import build_checker
 from accord.grader.guest.contest_suite import ABSOLUTE_TOLERANCE, RELATIVE_TOLERANCE
 from accord.grader.guest.yes_no_checker import YES_NO_PATTERN
-from accord.grader.kinds.base import read_guest_file
+from accord.grader.tasks.contents import ContentStore, Fields
+from accord.grader.tasks.kinds.base import read_guest_file
 
 COMPARISON_TYPES = shorthand_types(ExpectedOutput)
 _LETTER_PATTERN = re.compile("[A-Za-z]")

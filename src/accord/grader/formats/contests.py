@@ -12,7 +12,7 @@ from accord.grader.formats.encodings import convert
 from accord.grader.formats.fields import Row, has_codeforces_fields, is_blank
 from accord.grader.formats.pairs import Harness, has_outputs, read_tests
 from accord.grader.formats.sources import ProblemSource
-from accord.grader.kinds.base import Tests
+from accord.grader.tasks.kinds.base import Tests
 
 LIVECODEBENCH_FIELDS = ("public_test_cases", "private_test_cases")
 CODECONTESTS_FIELDS = ("public_tests", "private_tests", "generated_tests", "hidden_tests")

@@ -11,7 +11,7 @@ from typing import Any
 
 from accord.grader.errors import DataError, MissingField
 from accord.grader.formats.encodings import convert, decode_text, decompress, is_compressed
-from accord.grader.messages import is_message
+from accord.grader.replies.messages import is_message
 
 _ID_NAMES = ("task_id", "question_id", "problem_id", "id", "name")
 _CONTAINER_NAMES = ("reward_model", "ground_truth", "verification_info", "verifier_metadata", "doc")

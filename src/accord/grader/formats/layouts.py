@@ -10,7 +10,7 @@ from accord.grader.errors import DataError
 from accord.grader.formats import codeforces, contests, multipl_e, scripts
 from accord.grader.formats.pairs import has_outputs
 from accord.grader.formats.sources import ProblemSource
-from accord.grader.kinds.base import Tests
+from accord.grader.tasks.kinds.base import Tests
 
 MBPP_PREFIX = "Mbpp/"
 """The prefix that EvalPlus puts before the numbers of MBPP problems."""

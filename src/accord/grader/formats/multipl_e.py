@@ -8,7 +8,7 @@ from accord.grader.errors import DataError
 from accord.grader.formats.encodings import convert
 from accord.grader.formats.fields import Document
 from accord.grader.formats.sources import ProblemSource
-from accord.grader.kinds.multipl_e import COMMANDS, LANGUAGE_BY_ALIAS, MultiplETests
+from accord.grader.tasks.kinds.multipl_e import COMMANDS, LANGUAGE_BY_ALIAS, MultiplETests
 
 _OWN_FIELDS = frozenset(("name", "language", "prompt", "tests"))
 

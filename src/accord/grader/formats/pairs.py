@@ -15,17 +15,17 @@ import msgspec
 from msgspec.structs import replace
 
 from accord.core.model.limits import MIB
-from accord.grader.contents import ContentStore, Fields
 from accord.grader.errors import DataError
 from accord.grader.formats import comparisons, limits
 from accord.grader.formats.checkers import read_checker
 from accord.grader.formats.encodings import convert, decode_text, load_json
 from accord.grader.formats.fields import Row, advise_option, is_blank
 from accord.grader.formats.sources import NO_TESTS_MESSAGE, ProblemSource
-from accord.grader.kinds.base import Tests
-from accord.grader.kinds.calls import CallTests
-from accord.grader.kinds.stdin import StdinTests, plan_replay
-from accord.grader.preludes import Prelude
+from accord.grader.tasks.contents import ContentStore, Fields
+from accord.grader.tasks.kinds.base import Tests
+from accord.grader.tasks.kinds.calls import CallTests
+from accord.grader.tasks.kinds.stdin import StdinTests, plan_replay
+from accord.grader.tasks.preludes import Prelude
 
 _INPUT_NAMES = ("inputs", "input", "stdin")
 _OUTPUT_NAMES = ("outputs", "output", "expected", "expected_output", "stdout")

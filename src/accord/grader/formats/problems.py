@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 from accord.grader import python_source
-from accord.grader.contents import ContentStore
 from accord.grader.errors import DataError
 from accord.grader.formats import contests
 from accord.grader.formats.comparisons import parse_compare_option
@@ -18,9 +17,10 @@ from accord.grader.formats.fields import Row
 from accord.grader.formats.layouts import find_layout
 from accord.grader.formats.pairs import has_outputs
 from accord.grader.formats.sources import ProblemSource
-from accord.grader.kinds.base import Tests, read_language
 from accord.grader.options import ReadOptions
-from accord.grader.problem import MAX_TRIED_SOLUTIONS, Problem
+from accord.grader.tasks.contents import ContentStore
+from accord.grader.tasks.kinds.base import Tests, read_language
+from accord.grader.tasks.problem import MAX_TRIED_SOLUTIONS, Problem
 
 MISSING_TESTS_WARNING = (
     "Some rows have only a part of their problem's tests, so wrong replies can pass. To list them: "

@@ -8,20 +8,21 @@ from typing import Any
 
 import msgspec
 
-from accord.grader import python_source, script_analysis
+from accord.grader import python_source
 from accord.grader.errors import DataError
-from accord.grader.extraction import Code, extract_code
 from accord.grader.formats.encodings import convert
 from accord.grader.formats.fields import Document, Row, advise_option, is_blank
 from accord.grader.formats.pairs import has_outputs
 from accord.grader.formats.sources import NO_TESTS_MESSAGE, ProblemSource
-from accord.grader.kinds.evalplus import EvalPlusTests
-from accord.grader.kinds.script import ScriptTests
-from accord.grader.markdown import read_answer
-from accord.grader.messages import is_message, read_message_text
-from accord.grader.other_languages import LANGUAGE_BY_TAG
-from accord.grader.preludes import write_leetcode_nodes
-from accord.grader.scaffolds import Scaffold
+from accord.grader.replies.extraction import Code, extract_code
+from accord.grader.replies.markdown import read_answer
+from accord.grader.replies.messages import is_message, read_message_text
+from accord.grader.replies.other_languages import LANGUAGE_BY_TAG
+from accord.grader.tasks import script_analysis
+from accord.grader.tasks.kinds.evalplus import EvalPlusTests
+from accord.grader.tasks.kinds.script import ScriptTests
+from accord.grader.tasks.preludes import write_leetcode_nodes
+from accord.grader.tasks.scaffolds import Scaffold
 
 _CHECK_TIMEOUT_SECONDS = 3.0
 """The timeout in HumanEval's harness."""

@@ -6,9 +6,9 @@ from typing import Any
 
 import msgspec
 
-from accord.grader.contents import ContentStore
 from accord.grader.formats.fields import Row
 from accord.grader.options import ReadOptions
+from accord.grader.tasks.contents import ContentStore
 
 NO_TESTS_MESSAGE = "It has no tests, so any program would pass."
 

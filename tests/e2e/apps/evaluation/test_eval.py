@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from accord.client import Client
-from accord.grader.runner import TaskRunner
+from accord.grader.verdicts.runner import TaskRunner
 from tests.support.command_line import accord, start_accord
 from tests.support.waiting import poll_until
 

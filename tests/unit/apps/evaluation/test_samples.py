@@ -10,12 +10,12 @@ from typing import IO, Any
 import pytest
 
 from accord.apps.evaluation.samples import Sample, SampleReader
-from accord.grader.contents import ContentStore
 from accord.grader.errors import DataError
-from accord.grader.kinds.script import ScriptTests
-from accord.grader.kinds.stdin import StdinTests
 from accord.grader.options import ReadOptions
-from accord.grader.trials import find_fixed_isolation
+from accord.grader.tasks.contents import ContentStore
+from accord.grader.tasks.kinds.script import ScriptTests
+from accord.grader.tasks.kinds.stdin import StdinTests
+from accord.grader.trials.validator import find_fixed_isolation
 from tests.support.datasets import compress_tests, livecodebench_problem
 
 PROBLEM = {"task_id": "A/0", "prompt": "def f():\n", "entry_point": "f", "test": "assert f()"}

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from accord.apps.evaluation.statements import find_suspicions
-from accord.grader.contents import ContentStore
 from accord.grader.formats.fields import Row
 from accord.grader.formats.problems import read_problem
 from accord.grader.options import ReadOptions
+from accord.grader.tasks.contents import ContentStore
 
 ANY_CASE = "You can output each letter in any case."
 SEVERAL = "If there are multiple answers, print any of them."

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from accord.grader.markdown import REASONING_END_PATTERN, REASONING_TAG_PATTERN
-from accord.grader.messages import (
+from accord.grader.replies.markdown import REASONING_END_PATTERN, REASONING_TAG_PATTERN
+from accord.grader.replies.messages import (
     Message,
     Reply,
     is_model_message,

@@ -16,11 +16,11 @@ from accord.core.model.languages import PRESETS, TOOLCHAINS_DIR, CommandLine
 from accord.core.model.limits import MIB
 from accord.core.model.result import TestIsolation
 from accord.grader import python_source
-from accord.grader.contents import ContentStore, Fields
 from accord.grader.errors import DataError
-from accord.grader.extraction import Code, Target, extract_code
-from accord.grader.kinds.base import Files, RunMode, Tests, choose_memory, make_unisolated
-from accord.grader.messages import Reply
+from accord.grader.replies.extraction import Code, Target, extract_code
+from accord.grader.replies.messages import Reply
+from accord.grader.tasks.contents import ContentStore, Fields
+from accord.grader.tasks.kinds.base import Files, RunMode, Tests, choose_memory, make_unisolated
 
 _MEMORY_BYTES = 1024 * MIB
 _IMPORT_PATTERN = re.compile(

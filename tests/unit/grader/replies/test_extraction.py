@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from accord.grader.errors import DataError
-from accord.grader.extraction import Target, extract_code
-from accord.grader.kinds.multipl_e import MultiplETests
-from accord.grader.reasoning import ends_in_reasoning, open_reasoning
-from accord.grader.scaffolds import Scaffold
+from accord.grader.replies.extraction import Target, extract_code
+from accord.grader.replies.reasoning import ends_in_reasoning, open_reasoning
+from accord.grader.tasks.kinds.multipl_e import MultiplETests
+from accord.grader.tasks.scaffolds import Scaffold
 
 RIGHT = "def f():\n    return 1"
 DRAFT = "def f():\n    return 0"

@@ -11,12 +11,12 @@ from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.result import TestIsolation
 from accord.core.model.units import format_size
 from accord.grader import labels
-from accord.grader.contents import ContentStore, Fields
-from accord.grader.extraction import Code
-from accord.grader.kinds.base import Files, RunMode, Stage, Tests
 from accord.grader.memo import Memo
 from accord.grader.options import TaskOptions
-from accord.grader.problem import Problem
+from accord.grader.replies.extraction import Code
+from accord.grader.tasks.contents import ContentStore, Fields
+from accord.grader.tasks.kinds.base import Files, RunMode, Stage, Tests
+from accord.grader.tasks.problem import Problem
 
 _MIN_WALL_SECONDS = 1.0
 """A lower limit from a solution bounds only CPU time, which a busy machine measures more exactly."""

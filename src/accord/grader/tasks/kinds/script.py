@@ -8,14 +8,15 @@ from msgspec.structs import asdict
 
 from accord.core.grading.function_tests import HELPERS_PATH
 from accord.core.model.result import TestIsolation
-from accord.grader import python_source, script_analysis
-from accord.grader.contents import ContentStore, Fields
-from accord.grader.extraction import Code, extract_code
-from accord.grader.kinds.base import Files, RunMode, choose_memory, make_unisolated
-from accord.grader.kinds.functions import FunctionTests, write_stubs
-from accord.grader.messages import Reply
-from accord.grader.scaffolds import Scaffold
-from accord.grader.splitting import is_in_first_part, split_scripts
+from accord.grader import python_source
+from accord.grader.replies.extraction import Code, extract_code
+from accord.grader.replies.messages import Reply
+from accord.grader.tasks import script_analysis
+from accord.grader.tasks.contents import ContentStore, Fields
+from accord.grader.tasks.kinds.base import Files, RunMode, choose_memory, make_unisolated
+from accord.grader.tasks.kinds.functions import FunctionTests, write_stubs
+from accord.grader.tasks.scaffolds import Scaffold
+from accord.grader.tasks.splitting import is_in_first_part, split_scripts
 
 
 class ScriptTests(FunctionTests, frozen=True, kw_only=True):

@@ -7,8 +7,8 @@ import hashlib
 
 import msgspec
 
-from accord.grader.extraction import Code
-from accord.grader.kinds.base import Tests
+from accord.grader.replies.extraction import Code
+from accord.grader.tasks.kinds.base import Tests
 
 MAX_TRIED_SOLUTIONS = 3
 """A problem is broken if this many of its solutions fail. Scraped lists have some for Python 2."""

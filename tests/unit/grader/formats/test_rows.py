@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from accord.grader import Grader
-from accord.grader.contents import ContentStore
 from accord.grader.errors import DataError, MissingField
 from accord.grader.formats.fields import Row
 from accord.grader.formats.problems import read_problem
 from accord.grader.options import ReadOptions
-from accord.grader.splitting import split_scripts
+from accord.grader.tasks.contents import ContentStore
+from accord.grader.tasks.splitting import split_scripts
 from tests.support.datasets import codeforces_problem
 
 STDIN = {"inputs": ["1"], "outputs": ["2"]}

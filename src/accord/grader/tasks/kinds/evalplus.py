@@ -8,13 +8,17 @@ from typing import Annotated, Any, ClassVar
 
 import msgspec
 
-from accord.grader import script_analysis
-from accord.grader.contents import ContentStore, Fields
-from accord.grader.extraction import Code, extract_code
-from accord.grader.kinds.base import Files, RunMode, choose_memory, read_guest_file
-from accord.grader.kinds.functions import FunctionTests, build_chunked_tester, write_chunked_test
-from accord.grader.messages import Reply
-from accord.grader.scaffolds import Scaffold
+from accord.grader.replies.extraction import Code, extract_code
+from accord.grader.replies.messages import Reply
+from accord.grader.tasks import script_analysis
+from accord.grader.tasks.contents import ContentStore, Fields
+from accord.grader.tasks.kinds.base import Files, RunMode, choose_memory, read_guest_file
+from accord.grader.tasks.kinds.functions import (
+    FunctionTests,
+    build_chunked_tester,
+    write_chunked_test,
+)
+from accord.grader.tasks.scaffolds import Scaffold
 
 _TIMEOUT_SECONDS = 60.0
 _MEMORY_BYTES = 4 << 30

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS, DEFAULT_MAX_LIMITS
 from accord.core.model.result import TestIsolation
-from accord.grader.contents import Content, ContentStore, Fields
-from accord.grader.extraction import Code, Target, extract_code
 from accord.grader.guest.contest_suite import ABSOLUTE_TOLERANCE, CALLS_PATH
-from accord.grader.kinds.base import (
+from accord.grader.replies.extraction import Code, Target, extract_code
+from accord.grader.replies.messages import Reply
+from accord.grader.tasks.contents import Content, ContentStore, Fields
+from accord.grader.tasks.kinds.base import (
     DATA_ISOLATION,
     Files,
     Leniency,
@@ -15,14 +16,13 @@ from accord.grader.kinds.base import (
     choose_memory,
     read_guest_file,
 )
-from accord.grader.kinds.functions import (
+from accord.grader.tasks.kinds.functions import (
     FunctionTests,
     build_chunked_tester,
     write_chunked_test,
     write_stubs,
 )
-from accord.grader.messages import Reply
-from accord.grader.preludes import Prelude, build_prelude
+from accord.grader.tasks.preludes import Prelude, build_prelude
 
 _SUITE_MODULE = "contest_suite"
 

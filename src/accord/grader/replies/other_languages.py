@@ -6,7 +6,7 @@ import re
 
 from accord.core.model.languages import PRESETS
 from accord.grader import python_source
-from accord.grader.markdown import Block
+from accord.grader.replies.markdown import Block
 
 LANGUAGE_BY_TAG = {
     tag.removeprefix("."): preset.name

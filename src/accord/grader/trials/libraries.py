@@ -12,13 +12,13 @@ from collections.abc import Collection, Iterable, Sequence
 from accord.client import Task, Unschedulable
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
-from accord.grader.benchmark_libraries import build_library_check, format_install_command
-from accord.grader.contents import Fields
 from accord.grader.errors import MissingLibrary, NoVerdict
 from accord.grader.memo import Memo
 from accord.grader.options import TaskOptions
-from accord.grader.problem import Problem
-from accord.grader.runner import TaskRunner
+from accord.grader.tasks.contents import Fields
+from accord.grader.tasks.problem import Problem
+from accord.grader.trials.benchmark_libraries import build_library_check, format_install_command
+from accord.grader.verdicts.runner import TaskRunner
 
 _MAX_CACHED_ANSWERS = 10_000
 _REFUSAL = "Nothing was judged, because correct samples would fail:"

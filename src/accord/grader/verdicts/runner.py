@@ -23,11 +23,16 @@ from accord.core.model.health import USER_PROBLEM_CODES
 from accord.core.model.ids import is_digest
 from accord.core.model.spec import LANDLOCK_SCORE_WARNING
 from accord.core.model.user import MAX_EVICTABLE_IDS
-from accord.grader.contents import Fields
 from accord.grader.errors import NoVerdict
 from accord.grader.labels import FOLLOWS_LABEL, GRADER_LABELS, LIMITS_LABEL
 from accord.grader.memo import Memo
-from accord.grader.outcomes import NOT_SUBMITTED, SampleResult, read_outcome, read_task_outcome
+from accord.grader.tasks.contents import Fields
+from accord.grader.verdicts.outcomes import (
+    NOT_SUBMITTED,
+    SampleResult,
+    read_outcome,
+    read_task_outcome,
+)
 from accord.system.batcher import Batcher
 from accord.system.clock import SystemClock
 

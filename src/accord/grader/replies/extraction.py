@@ -13,10 +13,10 @@ import msgspec
 from accord.client.programs import SUFFIXES_BY_LANGUAGE
 from accord.core.model.limits import MIB
 from accord.grader import python_source
-from accord.grader.demonstrations import is_demonstration
-from accord.grader.markdown import Answer, Block, read_answer
-from accord.grader.messages import Reply, list_model_messages, read_message_text
-from accord.grader.other_languages import explain_other_language, guess_other_language
+from accord.grader.replies.demonstrations import is_demonstration
+from accord.grader.replies.markdown import Answer, Block, read_answer
+from accord.grader.replies.messages import Reply, list_model_messages, read_message_text
+from accord.grader.replies.other_languages import explain_other_language, guess_other_language
 
 NO_CODE_REASON = "The reply has no code."
 _CUT_OFF_REASON = "The reply has no code, because it ends within its reasoning."

@@ -7,8 +7,8 @@ import re
 import msgspec
 
 from accord.grader import python_source
-from accord.grader.extraction import Target
-from accord.grader.preludes import build_prelude
+from accord.grader.replies.extraction import Target
+from accord.grader.tasks.preludes import build_prelude
 
 _FUTURE_IMPORT_PATTERN = re.compile(r"^from __future__ import [\w, ]+(?:#.*)?\r?$", re.MULTILINE)
 

@@ -12,10 +12,11 @@ from msgspec.structs import replace
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS, DEFAULT_MAX_LIMITS
 from accord.core.model.result import TestIsolation
-from accord.grader.contents import Cases, ContentStore, Fields
-from accord.grader.extraction import Code, Target, extract_code
 from accord.grader.guest import replay
-from accord.grader.kinds.base import (
+from accord.grader.replies.extraction import Code, Target, extract_code
+from accord.grader.replies.messages import Reply
+from accord.grader.tasks.contents import Cases, ContentStore, Fields
+from accord.grader.tasks.kinds.base import (
     DATA_ISOLATION,
     CheckerTrials,
     Files,
@@ -27,8 +28,7 @@ from accord.grader.kinds.base import (
     read_guest_file,
     read_language,
 )
-from accord.grader.messages import Reply
-from accord.grader.preludes import Prelude, build_prelude
+from accord.grader.tasks.preludes import Prelude, build_prelude
 
 _RUN_SOLUTION = 'exec(compile(open("solution.py", "rb").read(), "solution.py", "exec"))\n'
 """The end of a prelude. The sample stays a file of its own, so it may import from ``__future__``."""

@@ -11,16 +11,16 @@ from msgspec.structs import replace
 from accord import __version__
 from accord.client import Invalid
 from accord.core.model.result import TestIsolation, Verdict
-from accord.grader.decisions import Decision, DecisionCache, Flaw
 from accord.grader.errors import DataError
-from accord.grader.extraction import Code
-from accord.grader.kinds.base import DATA_ISOLATION, Stage, make_unisolated
-from accord.grader.libraries import LibraryChecker
 from accord.grader.memo import Memo
-from accord.grader.outcomes import SampleResult
-from accord.grader.problem import MAX_TRIED_SOLUTIONS, Problem
-from accord.grader.runner import TaskRunner
-from accord.grader.tasks import ProgramToJudge, TaskBuilder
+from accord.grader.replies.extraction import Code
+from accord.grader.tasks.builder import ProgramToJudge, TaskBuilder
+from accord.grader.tasks.kinds.base import DATA_ISOLATION, Stage, make_unisolated
+from accord.grader.tasks.problem import MAX_TRIED_SOLUTIONS, Problem
+from accord.grader.trials.decisions import Decision, DecisionCache, Flaw
+from accord.grader.trials.libraries import LibraryChecker
+from accord.grader.verdicts.outcomes import SampleResult
+from accord.grader.verdicts.runner import TaskRunner
 
 _MAX_DECISIONS = 200_000
 _SLOW_SOLUTION_SECONDS = 0.25

@@ -15,11 +15,11 @@ import msgspec
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, parse_language
 from accord.core.model.result import MAX_REASON_CHARS, TestIsolation
-from accord.grader.contents import ContentStore, Fields
 from accord.grader.errors import DataError
-from accord.grader.extraction import Code
-from accord.grader.messages import Reply
 from accord.grader.options import TaskOptions
+from accord.grader.replies.extraction import Code
+from accord.grader.replies.messages import Reply
+from accord.grader.tasks.contents import ContentStore, Fields
 
 DATA_ISOLATION = TestIsolation(isolated=True, used_interface=())
 """How inputs and outputs are tested. They are only data, so no solution has to decide that."""

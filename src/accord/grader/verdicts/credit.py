@@ -14,10 +14,10 @@ from msgspec.structs import replace
 
 from accord.core.grading.cases import MAX_TIMEOUTS_MESSAGE
 from accord.core.grading.function_tests import SKIPPED_SHARE
-from accord.grader.kinds.base import Stage
-from accord.grader.outcomes import SampleResult
-from accord.grader.runner import TaskRunner
-from accord.grader.tasks import ProgramToJudge, TaskBuilder
+from accord.grader.tasks.builder import ProgramToJudge, TaskBuilder
+from accord.grader.tasks.kinds.base import Stage
+from accord.grader.verdicts.outcomes import SampleResult
+from accord.grader.verdicts.runner import TaskRunner
 
 
 class Credit(msgspec.Struct, frozen=True):

@@ -9,9 +9,9 @@ from collections.abc import Collection, Mapping
 from msgspec.structs import replace
 
 from accord.core.model.result import TestIsolation
-from accord.grader.contents import Content, ContentStore, Fields
 from accord.grader.errors import DataError
-from accord.grader.kinds.base import (
+from accord.grader.tasks.contents import Content, ContentStore, Fields
+from accord.grader.tasks.kinds.base import (
     RunMode,
     Stage,
     Tests,

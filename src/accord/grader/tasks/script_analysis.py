@@ -15,8 +15,8 @@ import msgspec
 
 from accord.grader import python_source
 from accord.grader.errors import DataError
-from accord.grader.preludes import find_usual_import
 from accord.grader.python_source import list_nodes
+from accord.grader.tasks.preludes import find_usual_import
 
 PROGRAM_MODULES = ("solution", "main")
 """The names under which tests import the program."""

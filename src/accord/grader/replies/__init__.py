@@ -1,0 +1,1 @@
+"""Step 3: finds the code in a model's reply. Start with ``extraction.py``."""
