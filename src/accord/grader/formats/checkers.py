@@ -12,8 +12,10 @@ from accord.grader.formats.encodings import MAX_PARSED_CHARS, convert
 from accord.grader.formats.sources import ProblemSource
 from accord.grader.guest.checker_adapter import CHECKER_PATH
 from accord.grader.tasks.contents import ContentStore, Fields
-from accord.grader.tasks.kinds.base import read_guest_file, read_language
+from accord.grader.tasks.kinds.base import build_cpp_step, read_guest_file, read_language
 
+SANDBOXFUSION_CPP_STANDARD = "c++17"
+"""ScaleBox is built on SandboxFusion, and compiles as that does."""
 _FILE_NAME_PATTERN = re.compile(r"[\w./\\-]{1,200}")
 _TESTLIB_HEADER = "testlib.h"
 _TESTLIB_INCLUDE_PATTERN = re.compile(r'^[ \t]*#[ \t]*include[ \t]*"testlib\.h"', re.MULTILINE)
@@ -75,7 +77,8 @@ def _read_special_judge(code: str, source: ProblemSource) -> Fields:
     if language != "cpp":
         raise DataError(f"Its special_judge_language is {language}. Use python or cpp.")
     execute = {"command": _SCALEBOX_CPP_SCRIPT, "limits": _PUBLISHED_LIMITS}
-    return build_checker(language, {"main.cpp": code}, source.store) | {"execute": execute}
+    steps = {"compile": build_cpp_step(SANDBOXFUSION_CPP_STANDARD), "execute": execute}
+    return build_checker(language, {"main.cpp": code}, source.store) | steps
 
 
 def _read_testlib_checker(code: str, source: ProblemSource) -> Fields:

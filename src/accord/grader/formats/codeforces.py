@@ -23,7 +23,7 @@ from accord.grader.formats.pairs import (
 from accord.grader.formats.sources import ProblemSource
 from accord.grader.tasks.kinds.stdin import StdinTests
 
-_HARNESS = Harness(prelude="none", seconds=10.0, ignores_case_of_yes_no=True)
+_HARNESS = Harness(prelude="none", seconds=10.0, ignores_case_of_yes_no=True, cpp_standard="c++17")
 """Each published row has its own limits."""
 _FOREIGN_FIELDS = {"input_output", *LIVECODEBENCH_FIELDS, *CODECONTESTS_FIELDS} - {
     "generated_tests"

@@ -8,6 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from accord.grader.errors import DataError
+from accord.grader.formats.checkers import SANDBOXFUSION_CPP_STANDARD
 from accord.grader.formats.encodings import convert
 from accord.grader.formats.fields import Row, has_codeforces_fields, is_blank
 from accord.grader.formats.pairs import Harness, has_outputs, read_tests
@@ -106,6 +107,8 @@ def read_inputs_and_outputs(source: ProblemSource) -> Tests:
         harness = replace(harness, wraps_results="never")
     elif isinstance(tests, dict) and tests.get("type") == "function_call":  # ScaleBox's
         harness = replace(harness, wraps_results="always")
+    elif isinstance(tests, dict) and tests.get("type") == "stdin_stdout":
+        harness = replace(harness, cpp_standard=SANDBOXFUSION_CPP_STANDARD)
     return read_tests(source, harness, [tests])
 
 

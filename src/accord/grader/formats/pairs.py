@@ -32,6 +32,8 @@ _OUTPUT_NAMES = ("outputs", "output", "expected", "expected_output", "stdout")
 _UNSUPPORTED_NAMES = ("points", "limits", "args", "files", "checker_args", "test")
 """A task's test case may have these, but the grader would not honour them."""
 _SCRIPT_FUNCTIONS = ("main", "solve")
+_NO_FUNCTION_NAME = "none"
+"""Atropos writes this as the ``fn_name`` of tests with standard input."""
 _CALL_TYPES = ("functional", "function_call")
 _STDIN_TYPES = ("stdin", "stdin_stdout")
 _OTHER_TYPES = ("assert", "interactive")
@@ -60,6 +62,8 @@ class Harness(msgspec.Struct, frozen=True, kw_only=True):
     """Whether each expected result of a problem's calls is in a list of one item."""
     ignores_case_of_yes_no: bool = False
     """True if outputs are compared as in open-r1."""
+    cpp_standard: str | None = None
+    """The value of the compiler's ``-std``, if the harness runs C++."""
 
     def with_limits(self, seconds: float | None, memory_bytes: float | None) -> Harness:
         """Return this harness with those of a problem's own limits that are given."""
@@ -111,7 +115,8 @@ def _find_function(row: Row, records: Sequence[dict[str, Any]], pairs: Pairs) ->
         isinstance(given, list) and not all(isinstance(line, str) for line in given)
         for given, _ in pairs
     )
-    if has_arguments and not function and records[0].get("testtype"):
+    is_typed = records[0].get("testtype") or row.get("entry_point") == _NO_FUNCTION_NAME
+    if has_arguments and not function and is_typed:
         # rLLM's preparation of DeepCoder drops the names of TACO's functions.
         raise DataError(
             f"Its inputs are arguments, but it names no function. {advise_option('entry_point')}"
@@ -137,13 +142,14 @@ def _read_type(test: dict[str, Any]) -> object:
 def _read_function_name(test: dict[str, Any]) -> str:
     match test:
         case {"fn_name": str(name)} | {"metadata": {"func_name": str(name)}}:
-            return name
+            return "" if name == _NO_FUNCTION_NAME else name
     return ""
 
 
 def _find_function_of_test(row: Row, test: dict[str, Any], first_input: object) -> str:
     kind = _read_type(test)
-    function = row.get_text("entry_point")
+    if (function := row.get_text("entry_point")) == _NO_FUNCTION_NAME:
+        function = ""
     is_call = kind in _CALL_TYPES
     if "entry_point" not in row.paths:
         if test.get("type") == "stdin_stdout":  # ScaleBox and PrimeIntellect then ignore fn_name
@@ -257,6 +263,7 @@ def build_stdin_tests(source: ProblemSource, harness: Harness, pairs: Pairs) -> 
         memory_bytes=harness.memory_bytes,
         cases=store.add_cases(cases),
         comparison=comparison,
+        cpp_standard=harness.cpp_standard,
         max_output_chars=max(map(len, outputs)),
         shortest_output=outputs[shortest],
         replay=plan_replay(cases, outputs) if has_program else None,

@@ -65,6 +65,7 @@ class TaskBuilder:
                 "language": program.language,
                 "limits": limits,
                 **self._environment,
+                **tests.choose_compile_step(program.language),
                 **self._get_suite(program),
             }
         return {

@@ -46,6 +46,8 @@ def compress(data: bytes) -> str:
         {"test": [{"input": {"stdin": "1"}, "output": {"stdout": "2"}}]},
         {"cases": [{"stdin": "1", "expected": 2}], "entry_point": "main"},
         {"test_cases": [{**CASE, "type": "stdin_stdout", "fn_name": "f"}]},
+        {"tests": {"fn_name": "none", "input": ["1"], "output": ["2"]}},
+        {"tests": [{**CASE, "fn_name": "none"}]},
         CODEFORCES,
         {"reward_model": {"ground_truth": json.dumps(CODEFORCES)}},
         {**CODEFORCES, "official_tests": None, "generated_tests": [CASE]},
@@ -106,6 +108,7 @@ def test_changed_arguments_reach_only_a_test_that_expects_them(test, write_back)
         ({"tests": [{**CASE, "type": "interactive"}]}, "type interactive"),
         ({"tests": [{**CASE, "fn_name": "f"}, {**CASE, "fn_name": "g"}]}, "both f and g"),
         ({"tests": [{"input": [1], "output": [2], "testtype": "stdin"}]}, "names no function"),
+        ({"fn_name": "none", "inputs": [[1]], "outputs": [2]}, "names no function"),
         ({"test": "assert(f(1));", "language": "javascript"}, "language is javascript"),
         ({"test": "assert(f(1));", "labels": {"programming_language": "D"}}, "language is D"),
         (

@@ -81,3 +81,18 @@ def test_a_problem_with_files_gives_the_input_and_collects_the_output():
 
     assert task["cases"][0]["files"] == {"input.txt": "1"}
     assert (task["outputs"], task["expected"]["file"]) == (["output.txt"], "output.txt")
+
+
+@pytest.mark.parametrize(
+    ("row", "language", "is_cpp17"),
+    [
+        (codeforces_problem([("1", "2")]), "cpp", True),
+        (codeforces_problem([("1", "2")]), "cpp@13", True),
+        ({"tests": {**STDIN, "type": "stdin_stdout"}}, "cpp", True),
+        (codeforces_problem([("1", "2")]), "c", False),
+        (STDIN, "cpp", False),
+    ],
+)
+def test_a_layouts_cpp_has_the_standard_of_its_own_harness(row, language, is_cpp17):
+    command = build_task(make_program(row, language=language)).get("compile", {}).get("command", [])
+    assert [word for word in command if "-std" in word] == ["-std=c++17"] * is_cpp17

@@ -121,6 +121,10 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
     def write_program(self, code: str, language: str, mode: RunMode) -> Files:
         """Return a task's source files, the one with ``code`` first."""
 
+    def choose_compile_step(self, language: str) -> Fields:
+        """Return a task's field ``compile``, or nothing for the language's own."""
+        return {}
+
     @abstractmethod
     def build_suite(self, mode: RunMode, store: ContentStore) -> Fields:
         """Return the rest of a task, and upload its files. Raises DataError, and the client's errors."""
@@ -204,6 +208,12 @@ def read_language(name: str) -> str:
     except Invalid as error:
         raise DataError(error.message) from error
     return f"{preset.name}@{variant}" if variant else preset.name
+
+
+def build_cpp_step(standard: str) -> Fields:
+    """Return the usual step that compiles C++, but for a standard such as ``c++17``."""
+    words = PRESETS["cpp"].compile
+    return {"command": [f"-std={standard}" if w.startswith("-std=") else w for w in words]}
 
 
 def choose_memory(mode: RunMode, default_bytes: int | None) -> dict[str, float]:

@@ -23,6 +23,7 @@ from accord.grader.tasks.kinds.base import (
     Leniency,
     RunMode,
     Tests,
+    build_cpp_step,
     choose_memory,
     choose_stop_rules,
     read_guest_file,
@@ -80,6 +81,8 @@ class StdinTests(Tests, frozen=True, kw_only=True):
     cases: Cases
     comparison: Fields
     """The ``expected`` of its tasks."""
+    cpp_standard: str | None
+    """None for that of Accord's own command."""
     max_output_chars: int
     shortest_output: str
     """The expected output of the shortest test."""
@@ -106,6 +109,11 @@ class StdinTests(Tests, frozen=True, kw_only=True):
         if preset.name != "python":
             return {preset.file: code}
         return {"solution.py": code, preset.file: self.write_prelude(code) + _RUN_SOLUTION}
+
+    def choose_compile_step(self, language: str) -> Fields:
+        if self.cpp_standard and language.partition("@")[0] == "cpp":
+            return {"compile": build_cpp_step(self.cpp_standard)}
+        return {}
 
     def build_suite(self, mode: RunMode, store: ContentStore) -> Fields:
         fields: Fields = {
