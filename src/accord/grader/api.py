@@ -74,6 +74,8 @@ class Grader:
         language: the language of all replies, in place of each row's. The default for a row is Python.
         starts_in_reasoning: the chat template opens the reasoning, so a reply that never closes it has no
             code. A row's ``prompt`` also shows that, if the template has been applied to it.
+        reasoning_tags: the texts with which the model opens and closes its reasoning, if they are not among
+            the usual ones, such as ``<think>`` and ``</think>``.
         outage_timeout: the seconds for which a call waits for a server that is down or cannot run tasks.
         ttl: the seconds for which the server keeps finished tasks.
 
@@ -102,6 +104,7 @@ class Grader:
         compare: str | Mapping[str, Any] | None = None,
         language: str | None = None,
         starts_in_reasoning: bool = False,
+        reasoning_tags: Sequence[str] | None = None,
         outage_timeout: float = DEFAULT_OUTAGE_TIMEOUT_SECONDS,
         ttl: float = DEFAULT_TTL_SECONDS,
     ) -> None:
@@ -123,7 +126,11 @@ class Grader:
             task=_add_time_options(task_options, time_factor, min_time_limit, max_timeouts),
             fields=fields,
             read=build_read_options(
-                checkers, compare, language, starts_in_reasoning=starts_in_reasoning
+                checkers,
+                compare,
+                language,
+                starts_in_reasoning=starts_in_reasoning,
+                reasoning_tags=reasoning_tags,
             ),
             partial_credit=partial_credit,
             skip_broken=skip_broken,

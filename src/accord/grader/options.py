@@ -9,6 +9,8 @@ from typing import Any
 
 import msgspec
 
+from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
+
 DEFAULT_MIN_TIME_LIMIT_SECONDS = 1.0
 """The floor of a limit that a solution sets, as in EvalPlus 0.3.1."""
 
@@ -53,3 +55,4 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The language of all replies. Empty for that of each row or sample."""
     starts_in_reasoning: bool = False
     """True if the chat template opens the reasoning of each reply."""
+    reasoning_tags: ReasoningTags = USUAL_TAGS

@@ -181,7 +181,8 @@ class RewardPipeline:
                 continue
             if problem.missing_tests:
                 self._warn_once(MISSING_TESTS_WARNING)
-            code = problem.tests.extract_code(all_replies[index], problem.language)
+            tags = self._options.read.reasoning_tags
+            code = problem.tests.extract_code(all_replies[index], problem.language, tags)
             program = self._plan_reply(problem, decision, code, index)
             if code.refusal:
                 reward = self._build_refusal(program)
@@ -203,9 +204,12 @@ class RewardPipeline:
         return self._options.fields.get("reply") or "", to_builtins(replies[index])
 
     def _open_reasoning(self, document: Document, reply: Reply) -> Reply:
-        if self._options.read.starts_in_reasoning or ends_in_reasoning(document.get("prompt")):
+        tags = self._options.read.reasoning_tags
+        if self._options.read.starts_in_reasoning or ends_in_reasoning(
+            document.get("prompt"), tags
+        ):
             return open_reasoning(reply)
-        if closes_unopened_reasoning(reply):
+        if closes_unopened_reasoning(reply, tags):
             self._warn_once(UNOPENED_REASONING_WARNING)
         return reply
 

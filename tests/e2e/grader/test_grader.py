@@ -122,6 +122,17 @@ def test_a_draft_earns_nothing_if_the_prompt_or_an_option_opens_the_reasoning(
         assert [line["passed"] for line in lines] == [False, True]
 
 
+def test_a_models_own_reasoning_tags_hold_in_training_and_in_evaluation(server, tmp_path):
+    draft = f"<plan>\n```python\n{RIGHT}\n```\nBut wait"
+    replies = [draft, f"<plan>So.</plan>{RIGHT}"]
+    (path := tmp_path / "rollouts.json").write_text(json.dumps([{**ROW, "responses": replies}]))
+
+    rewards = grade(Grader(server.url, reasoning_tags=("<plan>", "</plan>")), ROW, *replies)
+    _, lines = evaluate(server, [str(path)], "--reasoning-tags", "<plan>", "</plan>")
+
+    assert [reward.value for reward in rewards] == [line["passed"] for line in lines] == [0, 1]
+
+
 def test_an_option_sets_the_language_of_replies_and_the_solutions_keep_theirs(server):
     in_bash = "read a b\necho $((a + b))"
     solutions = ["print(sum(map(int, input().split())))", in_bash, "print(3)"]

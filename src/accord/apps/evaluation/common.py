@@ -103,6 +103,7 @@ def parse_read_options(
     language: str | None,
     *,
     starts_in_reasoning: bool = False,
+    reasoning_tags: Sequence[str] | None = None,
 ) -> ReadOptions:
     """Return the options about rows and replies. Raises CliError."""
     comparison = (
@@ -110,7 +111,11 @@ def parse_read_options(
     )
     try:
         return build_read_options(
-            checkers, comparison, language, starts_in_reasoning=starts_in_reasoning
+            checkers,
+            comparison,
+            language,
+            starts_in_reasoning=starts_in_reasoning,
+            reasoning_tags=reasoning_tags,
         )
     except ValueError as error:
         raise CliError(str(error), EXIT_USAGE) from error

@@ -58,8 +58,8 @@ class _Record(msgspec.Struct, frozen=True, kw_only=True):
     reply: Reply
     is_extracted: bool
     """True if a harness has already taken this code out of the model's reply."""
-    starts_in_reasoning: bool
-    """True if the prompt of the record or of its problem shows that."""
+    prompts: tuple[object, ...]
+    """Those of the record and of its problem, which may show that the reply starts in its reasoning."""
     is_whole: bool | None
     """For MultiPL-E, whether the reply includes the prompt, if the file says so."""
     document: Mapping[str, Any]
@@ -150,8 +150,8 @@ class SampleReader:
                 problem = read_problem(row, self._store, self._options, default_id=problem_id)
             for number in numbers:
                 record = records[number]
-                if ends_in_reasoning(document.get("prompt")):
-                    record = msgspec.structs.replace(record, starts_in_reasoning=True)
+                prompts = (*record.prompts, document.get("prompt"))
+                record = msgspec.structs.replace(record, prompts=prompts)
                 if not record.problem_id:
                     line = {"task_id": problem_id, **record.document}
                     record = msgspec.structs.replace(record, document=line)
@@ -170,11 +170,13 @@ class SampleReader:
         if record.own_problem:
             tests.check_copy(*record.own_problem)
         reply = record.reply
-        if not (self._options.starts_in_reasoning or record.starts_in_reasoning):
-            self.has_unopened_reasoning |= closes_unopened_reasoning(reply)
+        tags = self._options.reasoning_tags
+        is_opened = any(ends_in_reasoning(prompt, tags) for prompt in record.prompts)
+        if not (self._options.starts_in_reasoning or is_opened):
+            self.has_unopened_reasoning |= closes_unopened_reasoning(reply, tags)
         elif not record.is_extracted:
             reply = open_reasoning(reply)
-        code = tests.extract_code(reply, language, is_whole=record.is_whole)
+        code = tests.extract_code(reply, language, tags, is_whole=record.is_whole)
         self._counts[problem.name] += 1
         return Sample(
             problem=problem,
@@ -234,7 +236,6 @@ def _split(
     shared = {name: document[name] for name in names if name in document}
     if problem_id and shared.keys() <= {"language"}:
         shared["task_id"] = problem_id
-    starts_in_reasoning = ends_in_reasoning(document.get("prompt"))
     is_empty_chat = value == [] and reply_name not in (*_WHOLE_PROGRAM_FIELDS, "completions")
     for reply in [value] if is_empty_chat else _list_replies(value):
         line = {**shared, "solution" if is_whole else "completion": reply}
@@ -244,7 +245,7 @@ def _split(
             language=convert(document.get("language") or "", str, "language"),
             reply=reply,
             is_extracted=reply_name in _EXTRACTED_CODE_FIELDS and "```" not in str(reply),
-            starts_in_reasoning=starts_in_reasoning,
+            prompts=(document.get("prompt"),),
             is_whole=is_whole,
             document=document if reply is value else line,
             own_problem=(document.get("prompt"), document["tests"])

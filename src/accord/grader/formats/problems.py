@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ from accord.grader.formats.layouts import find_layout
 from accord.grader.formats.pairs import has_outputs
 from accord.grader.formats.sources import ProblemSource
 from accord.grader.options import ReadOptions
+from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags, add_own_tags
 from accord.grader.tasks.contents import ContentStore
 from accord.grader.tasks.kinds.base import Tests, read_language
 from accord.grader.tasks.problem import MAX_TRIED_SOLUTIONS, Problem
@@ -36,6 +37,7 @@ def build_read_options(
     language: str | None,
     *,
     starts_in_reasoning: bool,
+    reasoning_tags: Sequence[str] | None,
 ) -> ReadOptions:
     """Check the user's options, so that a wrong one is not taken for a broken problem. Raises ValueError."""
     if checkers is not None and not Path(checkers).is_dir():
@@ -49,7 +51,14 @@ def build_read_options(
         compare={} if compare is None else parse_compare_option(compare),
         language=language or "",
         starts_in_reasoning=starts_in_reasoning,
+        reasoning_tags=USUAL_TAGS if reasoning_tags is None else _read_tags(reasoning_tags),
     )
+
+
+def _read_tags(pair: Sequence[str]) -> ReasoningTags:
+    if isinstance(pair, str) or len(pair) != 2 or not all(isinstance(tag, str) for tag in pair):
+        raise ValueError('reasoning_tags takes two texts, such as ("<think>", "</think>").')
+    return add_own_tags(*pair)
 
 
 def read_problem(

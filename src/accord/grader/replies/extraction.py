@@ -17,6 +17,7 @@ from accord.grader.replies.demonstrations import is_demonstration
 from accord.grader.replies.markdown import Answer, Block, read_answer
 from accord.grader.replies.messages import Reply, list_model_messages, read_message_text
 from accord.grader.replies.other_languages import explain_other_language, guess_other_language
+from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
 
 NO_CODE_REASON = "The reply has no code."
 _CUT_OFF_REASON = "The reply has no code, because it ends within its reasoning."
@@ -27,7 +28,7 @@ _INPUT_PATTERN = re.compile(r"\b(?:input|stdin|fileinput)\b|\b(?:open|read)\(0")
 _OUTPUT_PATTERN = re.compile(r"\b(?:print|stdout|write|writelines)\b")
 _RESULT_PATTERN = re.compile(r"\b(?:return|yield)\b")
 _COMMENT_PATTERN = re.compile(r"(?:^#| # ).*", re.MULTILINE)
-_END_TOKEN_PATTERN = re.compile(r"(?:<\|\w{1,30}\|>|</s>|<end_of_turn>)\s*+\Z")
+_END_TOKEN_PATTERN = re.compile(r"(?:<\|\w{1,30}\|>|</s>|<end_of_turn>|<turn\|>)\s*+\Z")
 _TOKEN_SPACE_PATTERN = re.compile(r"\A (?=(?:def|class|import|from) )")
 """Some tokenizers decode a reply with a space before its first word."""
 _SENTENCE_PATTERN = re.compile(r"^[A-Z][a-z',!]*+ [^\n=#]*[.:!]$", re.MULTILINE)
@@ -68,23 +69,23 @@ class Code(msgspec.Struct, frozen=True):
     """Why there is nothing to run. ``text`` is then the start of the reply."""
 
 
-def extract_code(reply: Reply, target: Target) -> Code:
+def extract_code(reply: Reply, target: Target, tags: ReasoningTags = USUAL_TAGS) -> Code:
     r"""Return the code in a reply. Raises DataError if it is neither text nor chat messages.
 
     >>> extract_code("```python\ndef f(): ...\n```\nTry:\n```python\nf()\n```", Target(names=("f",))).text
     'def f(): ...\n'
     """
     texts = list(map(read_message_text, list_model_messages(reply))) or [""]
-    codes = [_extract_from_text(text, target) for text in texts]
+    codes = [_extract_from_text(text, target, tags) for text in texts]
     code = _choose_last(codes, target, lambda code: (not code.refusal, _rate(code.text, target)))
     if len(code.text) > _MAX_CODE_CHARS:
         return Code(code.text[:_MAX_CODE_CHARS], refusal=code.refusal or _TOO_LONG_REASON)
     return code
 
 
-def _extract_from_text(text: str, target: Target) -> Code:
+def _extract_from_text(text: str, target: Target, tags: ReasoningTags) -> Code:
     text = _TOKEN_SPACE_PATTERN.sub("", _END_TOKEN_PATTERN.sub("", text))
-    answer = read_answer(text)
+    answer = read_answer(text, tags)
     if target.base_language != "python":
         code = _choose_other_code(answer, target)
     elif _is_python(text, target) and _parses(text, target):

@@ -10,14 +10,8 @@ import re
 
 import msgspec
 
-_REASONING_TAG = r"(?:think|thinking|thought|reasoning|seed:think)"
-REASONING_TAG_PATTERN = re.compile(
-    rf"<{_REASONING_TAG}>|\[THINK]|<\|begin_of_thought\|>|<\|channel\|>analysis(?:<\|message\|>)?"
-)
-"""The tags that open a reasoning."""
-REASONING_END_PATTERN = re.compile(
-    rf"</{_REASONING_TAG}>|\[/THINK]|<\|end_of_thought\|>|<\|channel\|>final<\|message\|>|assistantfinal"
-)
+from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
+
 _QUOTE_PAIRS = ("``", '""', "''")
 _ANSWER_TAG_PATTERN = re.compile(
     r"^</?(?:answer|code|solution)> ?|</(?:answer|code|solution)>$|^`{3,}(?:markdown|md)$"
@@ -50,7 +44,7 @@ class Answer(msgspec.Struct, frozen=True):
     """True if the text ends within the reasoning."""
 
 
-def read_answer(text: str) -> Answer:
+def read_answer(text: str, tags: ReasoningTags = USUAL_TAGS) -> Answer:
     r"""Return the answer in a text.
 
     >>> read_answer("```\ndraft\n```</think>Here: ```Python\nprint(1)```").blocks
@@ -59,14 +53,15 @@ def read_answer(text: str) -> Answer:
     if "\n> ```" in text:
         text = _BLOCK_QUOTE_PATTERN.sub("", text)
     text = _CODE_AFTER_FENCE_PATTERN.sub("\\1\n", text)
-    reader = _AnswerReader()
+    reader = _AnswerReader(tags)
     for line in text.replace("\r\n", "\n").split("\n"):
         reader.read_line(_CODE_LLAMA_FENCES.get(line.strip(), line))
     return reader.finish()
 
 
 class _AnswerReader:
-    def __init__(self) -> None:
+    def __init__(self, tags: ReasoningTags) -> None:
+        self._tags = tags
         self._start: list[str] = []
         self._blocks: list[Block] = []
         self._is_reasoning = False
@@ -76,7 +71,7 @@ class _AnswerReader:
         self._code: list[str] = []
 
     def read_line(self, line: str) -> None:
-        if not self._opening and REASONING_TAG_PATTERN.match(line.lstrip()):
+        if not self._opening and self._tags.opening.match(line.lstrip()):
             self._is_reasoning = True
         if end := self._find_end_of_reasoning(line):
             if not self._is_reasoning:  # the chat template has put the opening tag into the prompt
@@ -96,7 +91,7 @@ class _AnswerReader:
     def _find_end_of_reasoning(self, line: str) -> int:
         """Return the position after a closing tag, or 0. Code and prose may merely quote such a tag."""
         length = len(line.rstrip())
-        for tag in reversed(list(REASONING_END_PATTERN.finditer(line))):
+        for tag in reversed(list(self._tags.closing.finditer(line))):
             is_at_edge = tag.start() == 0 or (tag.end() == length and "#" not in line)
             if is_at_edge or line.startswith("```"):
                 return tag.end()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from accord.grader.replies.markdown import REASONING_END_PATTERN, REASONING_TAG_PATTERN
 from accord.grader.replies.messages import (
     Message,
     Reply,
@@ -13,6 +12,7 @@ from accord.grader.replies.messages import (
     list_model_messages,
     read_message_text,
 )
+from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
 
 UNOPENED_REASONING_WARNING = (
     "A reply closes a reasoning that it has not opened. If the chat template opens it, pass "
@@ -32,7 +32,7 @@ _NEXT_TURN_PATTERN = re.compile(
 )
 
 
-def ends_in_reasoning(prompt: object) -> bool:
+def ends_in_reasoning(prompt: object, tags: ReasoningTags = USUAL_TAGS) -> bool:
     r"""Return whether a prompt shows that the reply starts inside its reasoning.
 
     >>> ends_in_reasoning("Add.\n<think>\n"), ends_in_reasoning("Reason in <think> tags. Add.")
@@ -45,15 +45,15 @@ def ends_in_reasoning(prompt: object) -> bool:
     """
     if isinstance(prompt, list) and prompt and is_model_message(prompt[-1]):
         prompt = read_message_text(prompt[-1])
-    if not isinstance(prompt, str) or not (tags := list(REASONING_TAG_PATTERN.finditer(prompt))):
+    if not isinstance(prompt, str) or not (openings := list(tags.opening.finditer(prompt))):
         return False
-    start, end = tags[-1].span()
+    start, end = openings[-1].span()
     before = prompt[max(0, start - _MAX_CONTEXT_CHARS) : start]
     rest = prompt[end:]
     if not rest.strip():
         return "\n" in rest or not _MENTION_PATTERN.search(before)
     # The prompt may have the first words of the reasoning.
-    has_ended = REASONING_END_PATTERN.search(rest) or _NEXT_TURN_PATTERN.search(rest)
+    has_ended = tags.closing.search(rest) or _NEXT_TURN_PATTERN.search(rest)
     return bool(_START_PATTERN.search(before)) and not rest.startswith(" ") and not has_ended
 
 
@@ -67,11 +67,11 @@ def open_reasoning(reply: Reply) -> Reply:
     ]
 
 
-def closes_unopened_reasoning(reply: Reply) -> bool:
+def closes_unopened_reasoning(reply: Reply, tags: ReasoningTags) -> bool:
     """Return whether a reply seems to have started inside its reasoning. Raises DataError."""
     for text in map(read_message_text, list_model_messages(reply)):
-        end = REASONING_END_PATTERN.search(text)
-        if end and not REASONING_TAG_PATTERN.search(text, 0, end.start()):
+        end = tags.closing.search(text)
+        if end and not tags.opening.search(text, 0, end.start()):
             return True
     return False
 

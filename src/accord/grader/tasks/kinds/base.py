@@ -19,6 +19,7 @@ from accord.grader.errors import DataError
 from accord.grader.options import TaskOptions
 from accord.grader.replies.extraction import Code
 from accord.grader.replies.messages import Reply
+from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
 from accord.grader.tasks.contents import ContentStore, Fields
 
 DATA_ISOLATION = TestIsolation(isolated=True, used_interface=())
@@ -94,7 +95,14 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
         """Return Accord's name for the language in which a row or a sample is. Raises DataError."""
 
     @abstractmethod
-    def extract_code(self, reply: Reply, language: str, *, is_whole: bool | None = None) -> Code:
+    def extract_code(
+        self,
+        reply: Reply,
+        language: str,
+        tags: ReasoningTags = USUAL_TAGS,
+        *,
+        is_whole: bool | None = None,
+    ) -> Code:
         """Return the code in a reply. Raises DataError if it is neither text nor chat messages.
 
         ``is_whole`` says whether bare code includes the prompt, if a file of samples tells that.

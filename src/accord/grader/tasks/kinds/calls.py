@@ -7,6 +7,7 @@ from accord.core.model.result import TestIsolation
 from accord.grader.guest.contest_suite import ABSOLUTE_TOLERANCE, CALLS_PATH
 from accord.grader.replies.extraction import Code, Target, extract_code
 from accord.grader.replies.messages import Reply
+from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
 from accord.grader.tasks.contents import Content, ContentStore, Fields
 from accord.grader.tasks.kinds.base import (
     DATA_ISOLATION,
@@ -44,8 +45,15 @@ class CallTests(FunctionTests, frozen=True, kw_only=True):
     shortest_call: bytes
     """The marshalled arguments and expected result of one call."""
 
-    def extract_code(self, reply: Reply, language: str, *, is_whole: bool | None = None) -> Code:
-        return extract_code(reply, Target(names=(self.function, "Solution")))
+    def extract_code(
+        self,
+        reply: Reply,
+        language: str,
+        tags: ReasoningTags = USUAL_TAGS,
+        *,
+        is_whole: bool | None = None,
+    ) -> Code:
+        return extract_code(reply, Target(names=(self.function, "Solution")), tags)
 
     def choose_limits(self, mode: RunMode) -> dict[str, float]:
         return {

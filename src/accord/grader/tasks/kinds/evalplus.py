@@ -10,6 +10,7 @@ import msgspec
 
 from accord.grader.replies.extraction import Code, extract_code
 from accord.grader.replies.messages import Reply
+from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
 from accord.grader.tasks import script_analysis
 from accord.grader.tasks.contents import ContentStore, Fields
 from accord.grader.tasks.kinds.base import Files, RunMode, choose_memory, read_guest_file
@@ -63,8 +64,15 @@ class EvalPlusTests(FunctionTests, frozen=True, kw_only=True):
     def scaffold(self) -> Scaffold:
         return Scaffold(entry_points=(self.function,), prompt=self.prompt)
 
-    def extract_code(self, reply: Reply, language: str, *, is_whole: bool | None = None) -> Code:
-        return extract_code(reply, self.scaffold.target)
+    def extract_code(
+        self,
+        reply: Reply,
+        language: str,
+        tags: ReasoningTags = USUAL_TAGS,
+        *,
+        is_whole: bool | None = None,
+    ) -> Code:
+        return extract_code(reply, self.scaffold.target, tags)
 
     @property
     def seconds(self) -> float:

@@ -19,6 +19,7 @@ from accord.grader import python_source
 from accord.grader.errors import DataError
 from accord.grader.replies.extraction import Code, Target, extract_code
 from accord.grader.replies.messages import Reply
+from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
 from accord.grader.tasks.contents import ContentStore, Fields
 from accord.grader.tasks.kinds.base import Files, RunMode, Tests, choose_memory, make_unisolated
 
@@ -142,10 +143,19 @@ class MultiplETests(Tests, frozen=True, kw_only=True):
     def choose_language(self, name: str) -> str:
         return self.language
 
-    def extract_code(self, reply: Reply, language: str, *, is_whole: bool | None = None) -> Code:
+    def extract_code(
+        self,
+        reply: Reply,
+        language: str,
+        tags: ReasoningTags = USUAL_TAGS,
+        *,
+        is_whole: bool | None = None,
+    ) -> Code:
         """Return everything that comes before the tests. By default, bare code may repeat the prompt."""
         names = tuple(sorted(python_source.list_definitions(self.prompt)))
-        code = extract_code(reply, Target(language=self.language, names=names, prompt=self.prompt))
+        code = extract_code(
+            reply, Target(language=self.language, names=names, prompt=self.prompt), tags
+        )
         if code.refusal and reply != "":
             return code
         if code.is_fenced and not python_source.is_indented(code.text):

@@ -11,6 +11,7 @@ from accord.core.model.result import TestIsolation
 from accord.grader import python_source
 from accord.grader.replies.extraction import Code, extract_code
 from accord.grader.replies.messages import Reply
+from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
 from accord.grader.tasks import script_analysis
 from accord.grader.tasks.contents import ContentStore, Fields
 from accord.grader.tasks.kinds.base import Files, RunMode, choose_memory, make_unisolated
@@ -30,8 +31,15 @@ class ScriptTests(FunctionTests, frozen=True, kw_only=True):
     seconds: float
     memory_bytes: int | None = None
 
-    def extract_code(self, reply: Reply, language: str, *, is_whole: bool | None = None) -> Code:
-        return extract_code(reply, self.scaffold.target)
+    def extract_code(
+        self,
+        reply: Reply,
+        language: str,
+        tags: ReasoningTags = USUAL_TAGS,
+        *,
+        is_whole: bool | None = None,
+    ) -> Code:
+        return extract_code(reply, self.scaffold.target, tags)
 
     def choose_limits(self, mode: RunMode) -> dict[str, float]:
         return {"wall": self.choose_seconds(mode), **choose_memory(mode, self.memory_bytes)}

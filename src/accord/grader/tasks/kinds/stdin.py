@@ -15,6 +15,7 @@ from accord.core.model.result import TestIsolation
 from accord.grader.guest import replay
 from accord.grader.replies.extraction import Code, Target, extract_code
 from accord.grader.replies.messages import Reply
+from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
 from accord.grader.tasks.contents import Cases, ContentStore, Fields
 from accord.grader.tasks.kinds.base import (
     DATA_ISOLATION,
@@ -92,8 +93,15 @@ class StdinTests(Tests, frozen=True, kw_only=True):
     def choose_language(self, name: str) -> str:
         return read_language(name)
 
-    def extract_code(self, reply: Reply, language: str, *, is_whole: bool | None = None) -> Code:
-        return extract_code(reply, Target(language=language))
+    def extract_code(
+        self,
+        reply: Reply,
+        language: str,
+        tags: ReasoningTags = USUAL_TAGS,
+        *,
+        is_whole: bool | None = None,
+    ) -> Code:
+        return extract_code(reply, Target(language=language), tags)
 
     def choose_limits(self, mode: RunMode) -> dict[str, float]:
         # A right output may have more digits or whitespace than the expected one.
