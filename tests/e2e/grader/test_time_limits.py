@@ -62,7 +62,7 @@ def test_the_import_and_each_call_have_their_own_limit(server):
     assert Grader(server.url, limits={"wall": 1}).grade(CALLS, slow).value == 1
 
 
-@pytest.mark.parametrize("row", [STDIN, CALLS, ASSERTIONS, METHODS])
+@pytest.mark.parametrize("row", [STDIN, CALLS])
 def test_partial_credit_ends_after_three_timeouts_unless_a_test_has_passed(
     server, client, row, request
 ):
@@ -75,18 +75,15 @@ def test_partial_credit_ends_after_three_timeouts_unless_a_test_has_passed(
     assert list_verdicts(client, request.node.name) == ["time_limit"] * 3
 
 
-@pytest.mark.parametrize(
-    ("script", "passed"),
-    [
-        (FUNCTIONS["test"] + "test_1()", 4),
-        ("\n".join(["assert callable(f)", *ASSERTIONS["tests"][1:]]), 4),
-        (SKIPS_FIRST, 3),
-    ],
-)
-def test_a_timeout_counts_once_if_a_later_test_makes_the_first_call(server, script, passed):
-    row = {"test": script, "entry_point": "f"}
+@pytest.mark.parametrize("step", [1, -1])
+def test_a_scripts_partial_credit_and_its_cost_do_not_depend_on_its_order(server, client, step):
+    row = {"id": f"order {step}", "tests": ASSERTIONS["tests"][::step]}
     grader = Grader(server.url, limits=LIMITS, partial_credit=True)
-    assert grader.grade(row, sleep_for(row, 1, 2)).passed_tests == passed
+
+    endless, slow = grade(grader, row, SLEEPS, sleep_for(row, 3, 4, 5))
+
+    assert (endless.value, slow.value) == (0, 0.5)
+    assert list_verdicts(client, f"order {step}") == ["time_limit"] * 3
 
 
 def test_a_skipped_test_is_no_sign_that_a_reply_answers(server):

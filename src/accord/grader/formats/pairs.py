@@ -46,6 +46,7 @@ _INTERPRETER_BYTES = 32 * MIB
 _MAX_MEMORY_BYTES = 4096 * MIB
 _MARSHAL_VERSION = 2
 """Later versions give different bytes for equal values, which would defeat resuming."""
+_MAX_SHORT_ARGUMENT_BYTES = 256
 
 
 class Harness(msgspec.Struct, frozen=True, kw_only=True):
@@ -244,8 +245,11 @@ def build_stdin_tests(source: ProblemSource, harness: Harness, pairs: Pairs) -> 
     if not pairs:
         raise DataError(NO_TESTS_MESSAGE)
     store = source.store
-    texts = [_to_text(value) for pair in pairs for value in pair]
+    pairs = [(_to_text(given), _to_text(expected)) for given, expected in pairs]
+    order = sorted(range(len(pairs)), key=lambda n: (len(pairs[n][0]), pairs[n]))
+    texts = [text for position in order for text in pairs[position]]
     outputs = texts[1::2]
+
     contents = iter(store.add_all(texts))
     cases: list[Fields] = [{"stdin": stdin, "expected": next(contents)} for stdin in contents]
     if harness.input_file:
@@ -258,7 +262,7 @@ def build_stdin_tests(source: ProblemSource, harness: Harness, pairs: Pairs) -> 
     shortest = min(range(len(cases)), key=lambda n: len(texts[2 * n]) + len(outputs[n]))
     return StdinTests(
         prelude=harness.prelude,
-        count=len(cases),
+        order=tuple(order),
         seconds=harness.seconds,
         memory_bytes=harness.memory_bytes,
         cases=store.add_cases(cases),
@@ -282,10 +286,12 @@ def _build_call_tests(
         encoded = [marshal.dumps(call, _MARSHAL_VERSION) for call in calls]
     except ValueError as error:
         raise DataError("Its calls must consist of Python's builtin types.") from error
-    data = b"".join(marshal.dumps(call, _MARSHAL_VERSION) for call in encoded)
+
+    order = sorted(range(len(calls)), key=lambda n: (_measure_arguments(calls[n][0]), encoded[n]))
+    data = b"".join(marshal.dumps(encoded[position], _MARSHAL_VERSION) for position in order)
     return CallTests(
         prelude=harness.prelude,
-        count=len(calls),
+        order=tuple(order),
         seconds=harness.seconds,
         memory_bytes=harness.memory_bytes,
         function=function,
@@ -294,3 +300,15 @@ def _build_call_tests(
         calls_bytes=len(data),
         shortest_call=min(encoded, key=len),
     )
+
+
+def _measure_arguments(arguments: list[Any]) -> tuple[int, int, str]:
+    """Return a key that sorts small arguments first.
+
+    >>> sorted([[[1, 2]], [256], [10], [9]], key=_measure_arguments)
+    [[9], [10], [256], [[1, 2]]]
+    """
+    size = len(marshal.dumps(arguments, _MARSHAL_VERSION))
+    # Most numbers take the same space, so their digits must tell them apart.
+    text = repr(arguments) if size <= _MAX_SHORT_ARGUMENT_BYTES else ""
+    return size, len(text), text

@@ -8,13 +8,14 @@ from __future__ import annotations
 import ast
 import textwrap
 from collections.abc import Collection, Iterator, Sequence
+from typing import Any
 
 import msgspec
 
 from accord.core.model.spec import MAX_CASES
 from accord.grader import python_source
 from accord.sandbox.guest.runtime.accord_isolation.collection import PART_OPTION, Collector
-from accord.sandbox.guest.runtime.accord_isolation.parts import list_selectors
+from accord.sandbox.guest.runtime.accord_isolation.parts import estimate_test_count, list_selectors
 
 _MAX_SPLIT_CHARS = 2 << 20
 """Each assertion repeats the script's common code. Beyond this total, the script counts as one test."""
@@ -27,6 +28,8 @@ class Part(msgspec.Struct, frozen=True):
 
     test: str
     checker_args: tuple[str, ...] = ()
+    own_source: str = ""
+    """The code that sets this test apart from the script's others. Empty if it is the whole script."""
 
 
 def split_scripts(scripts: Sequence[str], entry_points: Collection[str]) -> list[Part]:
@@ -39,23 +42,14 @@ def split_scripts(scripts: Sequence[str], entry_points: Collection[str]) -> list
     return [part for script in scripts for part in _split_script(script, entry_points, max_count)]
 
 
-def is_in_first_part(script: str, entry_points: Collection[str], line: int) -> bool:
-    r"""Return whether a script's first part runs a line, as its own test or as an import.
+def order_parts(parts: Sequence[Part]) -> list[int]:
+    r"""Return the positions of the parts, the shortest test first. The script's own order plays no part.
 
-    >>> [is_in_first_part("import f\nassert callable(f)\nassert f(1)", ["f"], line) for line in (1, 2, 3)]
-    [True, True, False]
+    >>> order_parts(split_scripts(["assert f(100)\nassert f(3)\nassert f(2)"], ["f"]))
+    [2, 1, 0]
     """
-    body, collector = _collect(script, entry_points)
-    if collector.tests:
-        tests = collector.list_methods(collector.tests[0])
-        if collector.is_test_case(collector.tests[0]):
-            tests.sort(key=lambda method: method.name)  # as unittest does
-    else:
-        checkers = collector.list_asserting_helpers()
-        statements = check.body if (check := _find_check(body)) else body
-        tests = [node for node in statements if _is_assertion(node, checkers)]
-    imports = [node for node in body if isinstance(node, ast.Import | ast.ImportFrom)]
-    return any(node.lineno <= line <= (node.end_lineno or 0) for node in (*imports, *tests[:1]))
+    sources = [part.own_source or part.test for part in parts]
+    return sorted(range(len(parts)), key=lambda n: (len(sources[n]), sources[n]))
 
 
 def _find_check(body: Sequence[ast.stmt]) -> ast.FunctionDef | None:
@@ -99,9 +93,43 @@ def _generate_parts(script: str, entry_points: Collection[str]) -> Iterator[Part
             if python_source.list_read_names(node).isdisjoint(("callable", "hasattr"))
         }
         common = "\n".join(filter(None, _write_setup(body, assertions)))
-        yield from (Part(common, (PART_OPTION + selector,)) for selector in selectors)
-    for test in _split_check(rest, checkers) or _split_assertions(rest, assertions):
-        yield Part(test, (PART_OPTION,))
+        sources = (text for node in collector.tests for text in _list_own_sources(collector, node))
+        for selector, source in zip(selectors, sources, strict=True):
+            yield Part(common, (PART_OPTION + selector,), source)
+    yield from _split_check(rest, checkers) or _split_assertions(rest, assertions)
+
+
+def _list_own_sources(collector: Collector, test: Any) -> list[str]:
+    """Return ``Part.own_source`` for each part of a test function or class."""
+    functions = [
+        node for node in collector.list_methods(test) if estimate_test_count(collector, node)
+    ]
+    if collector.is_test_case(test):
+        functions.sort(key=lambda method: method.name)  # as unittest does
+
+    sources = []
+    for function in functions:
+        body = ast.unparse(ast.Module(function.body, []))
+        rows = _list_parameter_rows(collector, function)
+        sources += [f"{row} {body}" for row in rows] or [body]
+
+    # Generated tests have no source of their own, so they stay in the order in which they are generated.
+    count = estimate_test_count(collector, test)
+    return sources if len(sources) == count else [max(sources, key=len, default=test.name)] * count
+
+
+def _list_parameter_rows(collector: Collector, function: Any) -> list[str]:
+    """Return the source of each row, if a function's only ``parametrize`` lists them."""
+    outline = collector.outline
+    match [d for d in function.decorator_list if outline.resolve(d) == "pytest.mark.parametrize"]:
+        case [ast.Call(args=[*_, rows])]:
+            if isinstance(rows, ast.Name):
+                assignments = (node for node in outline.statements if isinstance(node, ast.Assign))
+                rows = {ast.unparse(node.targets[0]): node.value for node in assignments}.get(
+                    rows.id, rows
+                )
+            return list(map(ast.unparse, getattr(rows, "elts", ())))
+    return []
 
 
 def _inline_main_guards(body: Sequence[ast.stmt]) -> list[ast.stmt]:
@@ -147,8 +175,8 @@ def _is_assertion(node: ast.stmt, checkers: Collection[str]) -> bool:
     return False
 
 
-def _split_check(body: Sequence[ast.stmt], checkers: Collection[str]) -> Iterator[str] | None:
-    """Return a script for each assertion in ``check``, if it has several and the script calls it."""
+def _split_check(body: Sequence[ast.stmt], checkers: Collection[str]) -> Iterator[Part] | None:
+    """Return a part for each assertion in ``check``, if it has several and the script calls it."""
     check = _find_check(body)
     callers = (n for n in body if n is not check and "check" in python_source.list_read_names(n))
     if not check or not any(callers):
@@ -157,19 +185,21 @@ def _split_check(body: Sequence[ast.stmt], checkers: Collection[str]) -> Iterato
     if len(inner) < 2:
         return None
 
-    def write_script(part: str) -> str:
-        shortened = ast.FunctionDef(**vars(check) | {"body": python_source.parse(part).body})
-        return "\n".join(ast.unparse(shortened if node is check else node) for node in body)
+    def put_into_check(part: Part) -> Part:
+        shortened = ast.FunctionDef(**vars(check) | {"body": python_source.parse(part.test).body})
+        test = "\n".join(ast.unparse(shortened if node is check else node) for node in body)
+        return msgspec.structs.replace(part, test=test)
 
-    return map(write_script, _split_assertions(check.body, inner))
+    return map(put_into_check, _split_assertions(check.body, inner))
 
 
-def _split_assertions(body: Sequence[ast.stmt], assertions: Collection[ast.stmt]) -> Iterator[str]:
+def _split_assertions(body: Sequence[ast.stmt], assertions: Collection[ast.stmt]) -> Iterator[Part]:
     """Yield each assertion after the statements that it may depend on."""
     earlier: list[str] = []
     for node, setup in zip(body, _write_setup(body, assertions), strict=True):
         if node in assertions:
-            yield "\n".join([*earlier, ast.unparse(node)])
+            source = ast.unparse(node)
+            yield Part("\n".join([*earlier, source]), (PART_OPTION,), source)
         if setup:
             earlier.append(setup)
 

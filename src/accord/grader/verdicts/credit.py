@@ -50,10 +50,7 @@ def add_partial_credit(
         outcome = credit.outcome
         if program.stage is not Stage.TOGETHER or outcome.passed or _forfeits_credit(outcome):
             continue
-        stage = Stage.APART
-        is_silent = outcome.never_answered and not outcome.points
-        if is_silent and program.problem.tests.is_in_first_test(outcome.failed_line):
-            stage = Stage.APART_AFTER_TIMEOUT
+        stage = _choose_second_stage(program, outcome)
         if stage is Stage.APART_AFTER_TIMEOUT and builder.options.max_timeouts == 1:
             results[index] = replace(credit, outcome=_note_cut(outcome))
         else:
@@ -61,6 +58,12 @@ def add_partial_credit(
     for index, parts in zip(tasks, runner.run(name, list(tasks.values())), strict=True):
         results[index] = _count_parts(first[index], parts)
     return results
+
+
+def _choose_second_stage(program: ProgramToJudge, whole: SampleResult) -> Stage:
+    if not program.problem.tests.starts_with_smallest:
+        return Stage.APART_AFTER_SCRIPT
+    return Stage.APART_AFTER_TIMEOUT if whole.never_answered else Stage.APART
 
 
 def _forfeits_credit(outcome: SampleResult) -> bool:

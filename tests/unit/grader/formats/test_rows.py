@@ -141,7 +141,7 @@ def test_what_cannot_be_honoured_is_refused(row, message):
 def test_generated_tests_are_added_wherever_the_official_ones_are():
     more = [CASE, {"input": "3", "output": "4"}]
     row = {"ground_truth": [CASE], "extra_info": {"input_mode": "stdio", "generated_tests": more}}
-    assert read(row).tests.count == 2
+    assert read(row).tests.count_tests() == 2
 
 
 def test_a_checkers_language_is_found_beside_it():

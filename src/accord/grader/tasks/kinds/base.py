@@ -7,7 +7,7 @@ import functools
 import importlib.resources
 import math
 from abc import abstractmethod
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import ClassVar
 
 import msgspec
@@ -37,9 +37,11 @@ class Stage(enum.Enum):
     TOGETHER = enum.auto()
     """The tests as the data set has them, up to the first failure."""
     APART = enum.auto()
-    """Each test by itself."""
+    """Each test by itself, the smallest first."""
     APART_AFTER_TIMEOUT = enum.auto()
-    """The same, but the first test has timed out already. That timeout counts, and the test comes last."""
+    """The same, but the smallest test has timed out already. That timeout counts, and the test comes last."""
+    APART_AFTER_SCRIPT = enum.auto()
+    """Like ``APART``, but a script has run in its own order, and may have used up one time limit."""
 
 
 class RunMode(msgspec.Struct, frozen=True, kw_only=True):
@@ -87,6 +89,8 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
     supports_checker: ClassVar[bool] = False
     has_base_inputs: ClassVar[bool] = False
     """True if their first test case has a score of its own, as in EvalPlus."""
+    starts_with_smallest: ClassVar[bool] = False
+    """True if tests that share a process run in the same order as they do by themselves."""
 
     # -- replies -----------------------------------------------------------------------------
 
@@ -145,9 +149,9 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
         """Return the number of tests for partial credit. A test case may have several."""
         return self.count_cases()
 
-    def is_in_first_test(self, line: int) -> bool:
-        """Return whether the first test by itself runs this line of the whole. 0 is an unknown line."""
-        return True
+    def list_positions(self, stage: Stage) -> Sequence[int]:
+        """Return for each test case of a task where the row has its test, from 0."""
+        return range(self.count_cases())
 
     # -- trials ------------------------------------------------------------------------------
 
@@ -234,12 +238,13 @@ def choose_stop_rules(mode: RunMode) -> Fields:
     """Return the fields that say when a task skips its remaining test cases."""
     if mode.stage is Stage.TOGETHER:
         return {"stop_at_failure": True}
-    earlier_count = int(mode.stage is Stage.APART_AFTER_TIMEOUT)
-    limits = {
-        "max_initial_timeouts": _MAX_INITIAL_TIMEOUTS,
-        "max_timeouts": mode.options.max_timeouts,
-    }
-    return {name: count - earlier_count for name, count in limits.items() if count}
+    initial_count, count = _MAX_INITIAL_TIMEOUTS, mode.options.max_timeouts
+    if mode.stage is not Stage.APART:
+        # This holds whether or not a script has timed out, because that depends on the order of its tests.
+        initial_count -= 1
+    if count and mode.stage is Stage.APART_AFTER_TIMEOUT:
+        count -= 1
+    return {"max_initial_timeouts": initial_count} | ({"max_timeouts": count} if count else {})
 
 
 def make_unisolated(reason: str) -> TestIsolation:

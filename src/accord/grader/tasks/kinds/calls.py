@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import ClassVar
+
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS, DEFAULT_MAX_LIMITS
 from accord.core.model.result import TestIsolation
 from accord.grader.guest.contest_suite import ABSOLUTE_TOLERANCE, CALLS_PATH
@@ -31,8 +34,11 @@ _SUITE_MODULE = "contest_suite"
 class CallTests(FunctionTests, frozen=True, kw_only=True):
     """Calls of a function, or of a method of the class ``Solution``, with their expected results."""
 
+    starts_with_smallest: ClassVar[bool] = True
+
     prelude: Prelude
-    count: int
+    order: tuple[int, ...]
+    """The position in the row of each of the ``calls``."""
     seconds: float
     """The time limit of one call."""
     memory_bytes: int
@@ -57,7 +63,7 @@ class CallTests(FunctionTests, frozen=True, kw_only=True):
 
     def choose_limits(self, mode: RunMode) -> dict[str, float]:
         return {
-            "wall": self._choose_wall_seconds(mode, self.count),
+            "wall": self._choose_wall_seconds(mode, len(self.order)),
             **choose_memory(mode, self.memory_bytes),
         }
 
@@ -76,17 +82,20 @@ class CallTests(FunctionTests, frozen=True, kw_only=True):
         return tester | {"limits": self.choose_tester_limits(mode) | {"disk": disk_bytes}}
 
     def list_whole_cases(self) -> list[Fields]:
-        return [{"test": self._write_test(range(self.count))}]
+        return [{"test": self._write_test(range(len(self.order)))}]
 
     def list_part_cases(self, mode: RunMode) -> list[Fields]:
         limits = {"wall": self._choose_wall_seconds(mode, 1)}
         return [
             {"test": self._write_test(range(index, index + 1)), "limits": limits}
-            for index in range(self.count)
+            for index in range(len(self.order))
         ]
 
+    def list_part_positions(self) -> Sequence[int]:
+        return self.order
+
     def count_tests(self) -> int:
-        return self.count
+        return len(self.order)
 
     @property
     def fixed_isolation(self) -> TestIsolation:

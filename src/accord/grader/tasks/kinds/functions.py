@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 from abc import abstractmethod
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -20,6 +21,8 @@ from accord.grader.tasks.kinds.base import (
     read_language,
 )
 
+T = TypeVar("T")
+
 
 class FunctionTests(Tests, frozen=True, kw_only=True):
     """Tests that run as a task's function tests."""
@@ -33,8 +36,12 @@ class FunctionTests(Tests, frozen=True, kw_only=True):
         """Return the test cases that decide whether a program passes."""
 
     def list_part_cases(self, mode: RunMode) -> list[Fields]:
-        """Return a test case for each test that counts for partial credit."""
+        """Return a test case for each test that counts for partial credit, the smallest first."""
         return self.list_whole_cases()
+
+    def list_part_positions(self) -> Sequence[int]:
+        """Return where the row has each of those tests."""
+        return range(self.count_cases())
 
     def choose_tester_limits(self, mode: RunMode) -> dict[str, float]:
         """Return the limits of the test's own process, about which a solution's time says nothing."""
@@ -68,11 +75,20 @@ class FunctionTests(Tests, frozen=True, kw_only=True):
     def count_cases(self) -> int:
         return len(self.list_whole_cases())
 
+    def list_positions(self, stage: Stage) -> Sequence[int]:
+        if stage is Stage.TOGETHER:
+            return range(self.count_cases())
+        return _arrange_parts(self.list_part_positions(), stage)
+
     def _list_cases(self, mode: RunMode) -> list[Fields]:
         if mode.stage is Stage.TOGETHER:
             return self.list_whole_cases()
-        first, *rest = self.list_part_cases(mode)
-        return [*rest, first] if mode.stage is Stage.APART_AFTER_TIMEOUT else [first, *rest]
+        return _arrange_parts(self.list_part_cases(mode), mode.stage)
+
+
+def _arrange_parts(parts: Sequence[T], stage: Stage) -> list[T]:
+    first, *rest = parts
+    return [*rest, first] if stage is Stage.APART_AFTER_TIMEOUT else [first, *rest]
 
 
 def build_chunked_tester(

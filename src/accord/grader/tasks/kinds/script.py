@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import ast
-
-from msgspec.structs import asdict
+from collections.abc import Sequence
 
 from accord.core.grading.function_tests import HELPERS_PATH
 from accord.core.model.result import TestIsolation
@@ -17,7 +16,7 @@ from accord.grader.tasks.contents import ContentStore, Fields
 from accord.grader.tasks.kinds.base import Files, RunMode, choose_memory, make_unisolated
 from accord.grader.tasks.kinds.functions import FunctionTests, write_stubs
 from accord.grader.tasks.scaffolds import Scaffold
-from accord.grader.tasks.splitting import is_in_first_part, split_scripts
+from accord.grader.tasks.splitting import Part, order_parts, split_scripts
 
 
 class ScriptTests(FunctionTests, frozen=True, kw_only=True):
@@ -59,14 +58,20 @@ class ScriptTests(FunctionTests, frozen=True, kw_only=True):
         return [{"test": script} for script in self.scripts]
 
     def list_part_cases(self, mode: RunMode) -> list[Fields]:
-        return list(map(asdict, split_scripts(self.scripts, self.scaffold.entry_points)))
+        parts = self._split()
+        return [
+            {"test": parts[position].test, "checker_args": parts[position].checker_args}
+            for position in order_parts(parts)
+        ]
+
+    def list_part_positions(self) -> Sequence[int]:
+        return order_parts(self._split())
 
     def count_tests(self) -> int:
-        return len(split_scripts(self.scripts, self.scaffold.entry_points))
+        return len(self._split())
 
-    def is_in_first_test(self, line: int) -> bool:
-        # Earlier tests may have been skipped, or have passed without an answer, as in: assert callable(f)
-        return not line or is_in_first_part(self.scripts[0], self.scaffold.entry_points, line)
+    def _split(self) -> list[Part]:
+        return split_scripts(self.scripts, self.scaffold.entry_points)
 
     def describe_interface(self, isolation: TestIsolation) -> Fields:
         if isolation.used_interface is None:  # no solution has shown it

@@ -23,6 +23,7 @@ from accord.grader.tasks.kinds.base import (
     Files,
     Leniency,
     RunMode,
+    Stage,
     Tests,
     build_cpp_step,
     choose_memory,
@@ -75,7 +76,8 @@ class StdinTests(Tests, frozen=True, kw_only=True):
     supports_checker: ClassVar[bool] = True
 
     prelude: Prelude
-    count: int
+    order: tuple[int, ...]
+    """The position in the row of each of the ``cases``."""
     seconds: float
     """The time limit of one test."""
     memory_bytes: int
@@ -134,7 +136,10 @@ class StdinTests(Tests, frozen=True, kw_only=True):
         return fields
 
     def count_cases(self) -> int:
-        return self.count
+        return len(self.order)
+
+    def list_positions(self, stage: Stage) -> Sequence[int]:
+        return self.order
 
     @property
     def fixed_isolation(self) -> TestIsolation:

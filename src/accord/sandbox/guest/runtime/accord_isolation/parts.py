@@ -36,7 +36,7 @@ def list_selectors(collector: Collector) -> list[str]:
     selectors: list[str] = []
     for node in collector.tests:
         version = _list_versions(collector, node.name).index(node)
-        count = _estimate_test_count(collector, node)
+        count = estimate_test_count(collector, node)
         selectors += (f"{node.name}:{version}:{index}:{count}" for index in range(count))
     return selectors
 
@@ -46,14 +46,15 @@ def _list_versions(collector: Collector, name: str) -> list[Any]:
     return [node for node in collector.outline.definitions if node.name == name]
 
 
-def _estimate_test_count(collector: Collector, node: Any) -> int:
+def estimate_test_count(collector: Collector, node: Any) -> int:
+    """Return the number of parts for a test function, method or class."""
     if _is_placeholder(node):
         return 0
     count = math.prod(_count_rows(collector, decorator) for decorator in node.decorator_list)
     if isinstance(node, FUNCTIONS):
         return count
     methods = collector.list_methods(node)
-    count *= sum(_estimate_test_count(collector, method) for method in methods)
+    count *= sum(estimate_test_count(collector, method) for method in methods)
     return count + _PARTS_FOR_GENERATED_TESTS * _may_generate_methods(collector, node)
 
 
