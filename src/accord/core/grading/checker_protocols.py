@@ -74,6 +74,7 @@ _TESTLIB_REJECTIONS = {
 }
 """The prefix of testlib's message, by exit code."""
 _TESTLIB_POINTS_EXIT_CODE = 7
+_TESTLIB_PREFIXES = {0: "ok ", _TESTLIB_POINTS_EXIT_CODE: "points ", **_TESTLIB_REJECTIONS}
 _MAX_UNREAD_BYTES = 32 << 10
 """If a blocked program has left more output unread than this (half of a pipe's buffer), it is
 blamed for printing too much.
@@ -263,8 +264,14 @@ def _parse_testlib(
     check: Check, exit_code: int | None, output: CheckerOutput
 ) -> CheckResult | bool:
     stderr = output.stderr.decode("utf-8", "replace")
-    if exit_code is not None and (partial := _TESTLIB_PARTIAL_PATTERN.search(stderr)):
-        return _partial_result(check, int(partial[1]) / 100, partial[2])
+
+    # Any other verdict may go on to quote the program, which can print "partially correct" too.
+    partial = _TESTLIB_PARTIAL_PATTERN.search(stderr)
+    if partial and exit_code is not None:
+        other_prefix = _TESTLIB_PREFIXES.get(exit_code)
+        if other_prefix is None or other_prefix not in stderr[: partial.start()]:
+            return _partial_result(check, int(partial[1]) / 100, partial[2])
+
     if exit_code == _TESTLIB_POINTS_EXIT_CODE and (
         points := _TESTLIB_POINTS_PATTERN.search(stderr)
     ):

@@ -54,6 +54,8 @@ def summarize(result: CheckResult | None) -> tuple[str, str, float]:
         (1, "debugging\nwrong answer no", ("wrong_answer", "no", 1)),
         (2, "wrong output format Extra token", ("format_error", "Extra token", 1)),
         (8, "unexpected eof at the end", ("format_error", "at the end", 1)),
+        (1, "wrong answer partially correct (100)", ("wrong_answer", "partially correct (100)", 1)),
+        (7, "points 5 partially correct (100)", ("ok", "partially correct (100)", 0.5)),
         (7, "points 5 half of it", ("ok", "half of it", 0.5)),
         (7, "points 0 nothing", ("wrong_answer", "nothing", 0)),
         (16, "partially correct (16) a bit", ("ok", "a bit", 0.16)),
