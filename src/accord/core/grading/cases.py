@@ -275,12 +275,12 @@ def has_too_many_timeouts(spec: Spec, timeout_count: int, *, has_passed: bool) -
     return any(timeout_count >= limit for limit in limits if limit)
 
 
-def note_too_many_timeouts(result: Result) -> Result:
-    """Return a combined result whose feedback also says why test cases were skipped."""
+def add_note(result: Result, check: str, note: str) -> Result:
+    """Return a combined result whose feedback has this ``check``, and ends with a note on the whole run."""
     feedback = result.feedback or Feedback(check="", message="")
-    first_failure = feedback.message[: MAX_FEEDBACK_CHARS - len(MAX_TIMEOUTS_MESSAGE) - 1]
-    message = f"{first_failure} {MAX_TIMEOUTS_MESSAGE}".lstrip()
-    return replace(result, feedback=replace(feedback, check=MAX_TIMEOUTS_CHECK, message=message))
+    first_failure = feedback.message[: MAX_FEEDBACK_CHARS - len(note) - 1]
+    message = f"{first_failure} {note}".lstrip()
+    return replace(result, feedback=replace(feedback, check=check, message=message))
 
 
 def count_cases(result: Result) -> tuple[int, int]:

@@ -309,9 +309,12 @@ def _parse_kattis(check: Check, exit_code: int | None, output: CheckerOutput) ->
             "score.txt must hold a number, and score_multiplier.txt one from 0 to 1.",
             field=check.field,
         )
-    share = min(max(number if points is None else _fraction(points, check.points), 0.0), 1.0)
+    awarded = number if points is None else _fraction(points, check.points)
+    share = min(max(awarded, 0.0), 1.0)
     feedback = _partial_feedback(check, share, message) if share < 1 else None
-    return CheckResult(Verdict.OK, feedback, share, points)
+    return CheckResult(
+        Verdict.OK, feedback, share, points, score_warning=_check_range(check, awarded)
+    )
 
 
 _PARSERS = {"accord": _parse_accord, "testlib": _parse_testlib, "kattis": _parse_kattis}
@@ -321,10 +324,21 @@ def _partial_result(check: Check, share: float, message: str) -> CheckResult | b
     """Return the result for an output that earns ``share`` of the points. A share of 0 is a wrong answer."""
     if math.isnan(share):
         return False
+    warning = _check_range(check, share)
     if share >= 1:
-        return True
+        return CheckResult(Verdict.OK, score_warning=warning) if warning else True
     verdict = Verdict.OK if share > 0 else failure_verdict(check)
-    return CheckResult(verdict, _partial_feedback(check, share, message), max(share, 0.0))
+    return CheckResult(
+        verdict, _partial_feedback(check, share, message), max(share, 0.0), score_warning=warning
+    )
+
+
+def _check_range(check: Check, share: float) -> str:
+    """Return ``CheckResult.score_warning`` for a checker that has awarded this share of the points."""
+    if 0 <= share <= 1 or not check.checks_correctness:
+        return ""
+    awarded = share * check.points
+    return f"The checker awards {awarded:.10g} points, outside the range from 0 to {check.points:g}."
 
 
 def _partial_feedback(check: Check, share: float, message: str) -> Feedback:

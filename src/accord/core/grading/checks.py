@@ -79,6 +79,8 @@ class CheckResult(msgspec.Struct, frozen=True):
     """The names, attributes and operators of a reference solution that a test used when it called
     the solution's functions.
     """
+    score_warning: str = ""
+    """Says that the checker's score is negative or above the points, so that ``share`` is not its score."""
 
 
 class Check(msgspec.Struct, frozen=True, kw_only=True):

@@ -405,6 +405,8 @@ MAX_INLINE_FEEDBACK_CHARS = 16 << 10
 """The maximum total length of the feedback in a task's document. Test cases beyond it keep only
 their verdict.
 """
+SCORE_RANGE_CHECK = "score_range"
+"""The ``check`` of a task's feedback if its checker has given a score outside a test case's range."""
 _VERDICTS_WITH_FEEDBACK = frozenset(Verdict) - {Verdict.OK, Verdict.COMPILE_ERROR}
 
 
@@ -502,10 +504,11 @@ def sanitize_feedback(
 ) -> Feedback | None:
     """Return the feedback, or None if it is too long or the verdict should have none.
 
-    Feedback is expected for a failed check, a partial score, and a failed run, on which an
-    interactor may comment.
+    Feedback is expected for a failed check, a partial score, a score out of range, and a failed run, on
+    which an interactor may comment.
     """
     is_expected = is_partial or verdict in _VERDICTS_WITH_FEEDBACK
+    is_expected |= feedback is not None and feedback.check == SCORE_RANGE_CHECK
     fits = _feedback_chars(feedback) <= MAX_INLINE_FEEDBACK_CHARS
     return feedback if is_expected and fits else None
 

@@ -102,6 +102,7 @@ class CaseOutcome(msgspec.Struct, frozen=True, kw_only=True):
     """The fraction of its points that the test case earned."""
     points: float | None = None
     """The absolute score, if a Kattis output validator gave one."""
+    score_warning: str = ""
     streams: tuple[bytes | SpilledStream, ...] = (b"", b"")
     """The program's stdout and stderr."""
     file_paths: dict[Digest, str] = {}
@@ -380,6 +381,7 @@ def _run_passes(
         result=result,
         share=check.share,
         points=check.points,
+        score_warning=check.score_warning,
         streams=tuple(_detach_stream(outputs, name) for name in STREAM_NAMES),
         file_paths={digest: str(path) for digest, path in outputs.blob_paths.items()},
     )

@@ -16,13 +16,15 @@ from pathlib import Path
 import msgspec
 
 from accord.core.grading.cases import (
+    MAX_TIMEOUTS_CHECK,
+    MAX_TIMEOUTS_MESSAGE,
+    add_note,
     combine_case_results,
     encode_case_results,
     find_identical_cases,
     has_too_many_timeouts,
     make_case_result,
     max_passes,
-    note_too_many_timeouts,
     spill_case_results,
 )
 from accord.core.grading.checks import CheckResult
@@ -33,6 +35,7 @@ from accord.core.grading.redaction import shows_only_score
 from accord.core.model import serialization
 from accord.core.model.replica import Phase
 from accord.core.model.result import (
+    SCORE_RANGE_CHECK,
     CaseResult,
     Content,
     Failure,
@@ -394,6 +397,7 @@ class CaseMerger:
         self._has_passed = False
         self._is_cut_short = False
         """True if test cases are skipped because too many have timed out."""
+        self._score_warning = ""
 
     @property
     def position(self) -> int:
@@ -481,7 +485,10 @@ class CaseMerger:
             points = 0.0
         result = combine_case_results(compiled, results, self._steps, stdout, stderr, verdict)
         if self._is_cut_short:
-            result = note_too_many_timeouts(result)
+            result = add_note(result, MAX_TIMEOUTS_CHECK, MAX_TIMEOUTS_MESSAGE)
+        # Problems and groups have their own rules for scores, and may allow any.
+        if self._score_warning and not (self._plan.is_problem or self._plan.groups):
+            result = add_note(result, SCORE_RANGE_CHECK, self._score_warning)
         if len(results) > MAX_INLINE_CASES:
             file = self._outputs.save_file("cases", [encode_case_results(results)])
             result = spill_case_results(result, results, file, self._kept_samples)
@@ -515,6 +522,7 @@ class CaseMerger:
         self._timed.add(first)
         self._steps.append(step)
         self._wall_seconds += step.wall_time
+        self._score_warning = self._score_warning or outcome.score_warning
         self._discard_files(outcome)
 
     def _merge_output_files(self, outcome: CaseOutcome) -> None:

@@ -69,9 +69,22 @@ def test_testlib_checker_output_is_parsed(code, stderr, expected):
 def test_full_points_mean_accepted():
     assert check_result("testlib", 0, "ok 3 numbers") is None
     assert check_result("testlib", 7, "points 10 all", points=10) is None
-    assert check_result("testlib", 7, "points 12 more than there are", points=10) is None
     assert check_result("kattis", 42) is None
-    assert check_result("kattis", 42, score="12", points=10) == CheckResult(Verdict.OK, points=12)
+    assert check_result("kattis", 42, score="10", points=10) == CheckResult(Verdict.OK, points=10)
+
+
+@pytest.mark.parametrize(
+    ("result", "share", "points"),
+    [
+        (check_result("testlib", 7, "points 12 more than there are", points=10), 1, 12),
+        (check_result("testlib", 120, "partially correct (120)", points=10), 1, 12),
+        (check_result("kattis", 42, score="12", points=10), 1, 12),
+        (check_result("kattis", 42, score="-3", points=10), 0, -3),
+    ],
+)
+def test_a_score_out_of_range_is_limited_with_a_warning(result, share, points):
+    assert (result.verdict, result.share) == (Verdict.OK, share)
+    assert f"awards {points} points, outside the range from 0 to 10" in result.score_warning
 
 
 @pytest.mark.parametrize(
