@@ -58,7 +58,7 @@ class Grader:
         name: the grader's name on the website, and in TRL's metrics.
         fields: the paths of the fields that have unusual names, such as ``{"tests": "info.asserts"}``.
             A path of None says that the rows have no such field.
-        partial_credit: give the share of passed tests, instead of all or nothing.
+        partial_credit: give the mean of the tests' scores, instead of all or nothing.
         skip_broken: give no reward for a broken problem, instead of raising BrokenProblem.
         allow_unisolated: accept the problems whose tests must run in the reply's process.
         limits: ``wall`` in seconds and ``memory`` in bytes, in place of the data set's own limits.
@@ -151,14 +151,16 @@ class Grader:
     ) -> list[Reward]:
         """Return the reward of each reply, in order. The replies run as one batch.
 
-        Replies to one problem with the same code run once. Nothing that a model writes raises an error.
+        Replies to one problem with the same code run once. Nothing that a model writes raises an error,
+        unless its problem is broken.
 
         Args:
             rows: the data set's row for each reply. Repeat a row for several replies.
             replies: texts, or lists of chat messages. By default, each row has its own reply.
 
         Raises:
-            BrokenProblem: a problem is broken or cannot be isolated. No reply has run on its server.
+            BrokenProblem: a problem is broken or cannot be isolated. No reply has run on its server, unless
+                only a reply has shown that the problem's checker awards more than the full score.
             MissingField: a row has no tests under any usual name, or lacks one of the ``fields``.
             MissingLibrary: the server cannot run a problem's language.
             NoVerdict: an outage has outlasted ``outage_timeout``, or someone has cancelled the tasks.

@@ -41,6 +41,10 @@ class Memo(Generic[T]):
                     self._values.update(values)
         return values
 
+    def put(self, key: str, value: T) -> None:
+        with self._lock:
+            self._values[key] = value
+
     def clear(self) -> None:
         with self._lock:
             self._values.clear()

@@ -8,7 +8,7 @@ from accord.grader.rewards import Reward
 
 _STATUS_METRICS = ("time_limit", "no_code", "skipped")
 _ERROR_METRIC = "error"
-_ANSWERED_STATUSES = ("passed", "wrong_answer", "format_error")
+_ANSWERED_STATUSES = ("passed", "partial_score", "wrong_answer", "format_error")
 
 
 def compute_shares(rewards: Sequence[Reward]) -> dict[str, float]:

@@ -46,10 +46,21 @@ _NO_SANDBOX_REASON = "The server runs programs without a sandbox."
 _BROKEN_ADVICE = (
     "To list all such problems: accord dataset audit FILE. To skip them, pass skip_broken=True."
 )
+_POINTS_WARNING = (
+    "A problem's checker awards points, but only full marks give a reward. To get the mean of the "
+    "tests' scores, pass partial_credit=True."
+)
 _UNISOLATED_ADVICE = "To train on it although a reply could cheat, pass allow_unisolated=True."
 
 RewardStatus = Literal[
-    "passed", "no_code", "unsupported", "bad_input", "kills_executors", "skipped", FailingVerdict
+    "passed",
+    "partial_score",
+    "no_code",
+    "unsupported",
+    "bad_input",
+    "kills_executors",
+    "skipped",
+    FailingVerdict,
 ]
 
 
@@ -59,8 +70,8 @@ class Reward(msgspec.Struct, frozen=True, kw_only=True):
     value: float | None
     """From 0 to 1. It is None only if the problem was skipped."""
     status: RewardStatus
-    """``passed``, ``no_code``, ``unsupported``, ``bad_input``, ``kills_executors``, ``skipped``, or a
-    verdict such as ``wrong_answer``, ``format_error``, ``runtime_error`` or ``time_limit``.
+    """``passed``, ``partial_score``, ``no_code``, ``unsupported``, ``bad_input``, ``kills_executors``,
+    ``skipped``, or a verdict such as ``wrong_answer``, ``format_error``, ``runtime_error`` or ``time_limit``.
     """
     reason: str
     """Why the reply got this value. It may quote the hidden tests."""
@@ -193,7 +204,25 @@ class RewardPipeline:
         labels = call.build_batch_labels(
             replies=len(rows), no_code=statuses.count("no_code"), skipped=statuses.count("skipped")
         )
-        return rewards | self._judge(programs, call, labels if len(rows) > 1 else {})
+        results = self._judge(programs, call, labels if len(rows) > 1 else {})
+        for index, credit in results.items():
+            rewards[index] = self._build_reward(programs[index], credit)
+        return rewards | self._reject_scores(problems, results)
+
+    def _reject_scores(
+        self, problems: Mapping[int, Problem], results: Mapping[int, Credit]
+    ) -> dict[int, Reward]:
+        """Skip all replies to each problem of which one has a score out of range. Raises BrokenProblem."""
+        decisions = {
+            problems[index].digest: self._session.validator.reject(problems[index], credit.outcome)
+            for index, credit in results.items()
+            if credit.outcome.is_score_out_of_range
+        }
+        return {
+            index: self._skip_or_raise(index, self._find_objection(problem, decision))
+            for index, problem in problems.items()
+            if (decision := decisions.get(problem.digest))
+        }
 
     def _find_reply(
         self, document: Document, replies: Sequence[Any] | None, index: int
@@ -260,8 +289,8 @@ class RewardPipeline:
 
     def _judge(
         self, programs: Mapping[int, ProgramToJudge], call: Call, batch_labels: Mapping[str, str]
-    ) -> dict[int, Reward]:
-        """Return the rewards by index. Equal programs run once."""
+    ) -> dict[int, Credit]:
+        """Return what each program has earned, by its index. Equal programs run once."""
         groups = _group_equal_programs(programs)
         distinct = [programs[group[0]] for group in groups]
         builder = self._session.builder
@@ -278,9 +307,7 @@ class RewardPipeline:
             name = f"{call.name}, partial credit"
             results = add_partial_credit(builder, self._session.runner, name, distinct, results)
         return {
-            index: self._build_reward(programs[index], credit)
-            for group, credit in zip(groups, results, strict=True)
-            for index in group
+            index: credit for group, credit in zip(groups, results, strict=True) for index in group
         }
 
     def _plan_reply(
@@ -311,9 +338,10 @@ class RewardPipeline:
         if outcome.sandbox == "landlock" and names_denial(reason):
             reason += f" {LANDLOCK_ADVICE}"
         failure = cast(RewardStatus, outcome.failure_kind.replace(" ", "_"))
-        share = credit.passed / credit.total
+        if outcome.max_points and outcome.points % 1 and not self._options.partial_credit:
+            self._warn_once(_POINTS_WARNING)
         reward = Reward(
-            value=share if self._options.partial_credit else float(outcome.passed),
+            value=credit.score if self._options.partial_credit else float(outcome.passed),
             status="passed" if outcome.passed else failure,
             reason=reason,
             code=program.code.text,

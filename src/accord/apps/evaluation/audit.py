@@ -9,7 +9,7 @@ from accord.grader.session import Session
 from accord.grader.tasks.builder import ProgramToJudge
 from accord.grader.tasks.problem import Problem
 from accord.grader.trials.decisions import Decision, Flaw
-from accord.grader.trials.validator import plan_program
+from accord.grader.trials.validator import SCORE_RANGE_ADVICE, plan_program
 from accord.grader.verdicts.outcomes import SampleResult
 
 Flaws = dict[Flaw, str]
@@ -50,9 +50,11 @@ def _collect_flaws(
     problem: Problem, decision: Decision, outcomes: dict[str, SampleResult]
 ) -> Flaws:
     flaws = {decision.flaw: decision.reason} if decision.flaw else {}
+    if excess := next((o for o in outcomes.values() if o.is_score_out_of_range), None):
+        flaws[Flaw.CANNOT_RUN] = f"{excess.reason} {SCORE_RANGE_ADVICE}"
     if (constant := outcomes.pop(_CONSTANT_NAME, None)) and constant.passed:
         flaws[Flaw.CONSTANT_PASSES] = "The answer to one test passes all tests."
-    if failed := [name for name, outcome in outcomes.items() if not outcome.passed]:
+    if failed := [name for name, outcome in outcomes.items() if not outcome.is_accepted]:
         flaws[Flaw.SOME_SOLUTIONS_FAIL] = (
             f"{len(failed)} of {len(outcomes)}, first {failed[0]}: {outcomes[failed[0]].reason}"
         )

@@ -188,6 +188,8 @@ def _describe_overview(overview: Overview) -> dict[str, Any]:
     if not (score := overview.score):
         return {"no_score_reason": overview.no_score_reason}
     values = {f"pass@{k}": estimate.value for k, estimate in score.pass_at_k.items()}
+    if score.mean_score:
+        values["mean_score"] = score.mean_score.value
     return {**values, "problems": score.problems, "samples": score.samples, "passed": score.passed}
 
 

@@ -34,6 +34,8 @@ class Score(msgspec.Struct, frozen=True, kw_only=True):
     problems: int
     samples: int
     passed: int
+    mean_score: Estimate | None = None
+    """The mean over problems of their samples' mean score. None unless a checker may award points."""
 
 
 def estimate_pass_at_k(samples: int, passed: int, k: int) -> float:
@@ -53,8 +55,16 @@ def compute_score(
     """Return the score of one or more samples. With ``base``, only EvalPlus's base inputs count."""
     by_problem = defaultdict(list)
     for result in results:
-        by_problem[result.problem].append(result.passed_first_case if base else result.passed)
-    groups = by_problem.values()
+        by_problem[result.problem].append(result)
+    problems = by_problem.values()
+
+    mean_score = None
+    if any(result.max_points for samples in problems for result in samples):
+        mean_score = _estimate_mean(
+            [statistics.fmean(r.score for r in samples) for samples in problems]
+        )
+
+    groups = [[r.passed_first_case if base else r.passed for r in samples] for samples in problems]
     return Score(
         pass_at_k={
             k: _estimate_mean([estimate_pass_at_k(len(group), sum(group), k) for group in groups])
@@ -64,6 +74,7 @@ def compute_score(
         problems=len(groups),
         samples=sum(map(len, groups)),
         passed=sum(map(sum, groups)),
+        mean_score=mean_score,
     )
 
 

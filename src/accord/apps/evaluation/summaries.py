@@ -111,6 +111,8 @@ def summarize(evaluation: StoredEvaluation, read_results: ResultReader) -> Summa
     if unjudged := total - sum(result.has_verdict for result in results):
         reason = f"{pluralize(unjudged, 'sample')} not judged"
         return Summary(overview=Overview(no_score_reason=reason), unjudged=unjudged)
+    if any(result.is_score_out_of_range for result in results):
+        return Summary(overview=Overview(no_score_reason="a checker's score is out of range"))
     if not results:
         return Summary(overview=Overview(no_score_reason="no samples"))
     ks = read_numbers(batch.labels, KS_LABEL) or DEFAULT_KS

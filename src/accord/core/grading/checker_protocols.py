@@ -338,7 +338,9 @@ def _check_range(check: Check, share: float) -> str:
     if 0 <= share <= 1 or not check.checks_correctness:
         return ""
     awarded = share * check.points
-    return f"The checker awards {awarded:.10g} points, outside the range from 0 to {check.points:g}."
+    return (
+        f"The checker awards {awarded:.10g} points, outside the range from 0 to {check.points:g}."
+    )
 
 
 def _partial_feedback(check: Check, share: float, message: str) -> Feedback:

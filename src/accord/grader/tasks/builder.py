@@ -133,6 +133,8 @@ def _build_labels(program: ProgramToJudge, mode: RunMode, code_path: str) -> dic
         labels.REFUSAL_LABEL: program.code.refusal,
         labels.CODE_LABEL: code_path,
     }
+    if tests.may_award_points:
+        values[labels.MAX_POINTS_LABEL] = str(tests.count_cases())
     if program.isolation and not tests.is_always_isolated:
         reason = "".join(filter(str.isprintable, program.isolation.reason))
         values[labels.UNISOLATED_LABEL] = reason[:_MAX_LABEL_CHARS]

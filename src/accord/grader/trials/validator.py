@@ -22,6 +22,7 @@ from accord.grader.trials.libraries import LibraryChecker
 from accord.grader.verdicts.outcomes import SampleResult
 from accord.grader.verdicts.runner import TaskRunner
 
+SCORE_RANGE_ADVICE = "Make the checker divide its score by the highest possible one."
 _MAX_DECISIONS = 200_000
 _SLOW_SOLUTION_SECONDS = 0.25
 """From this CPU time on, recording a solution's results costs less than computing them for each sample."""
@@ -78,6 +79,12 @@ class ProblemValidator:
             by_digest, lambda digests: self._recall_or_try([by_digest[d] for d in digests])
         )
         return [decisions[problem.digest] for problem in problems]
+
+    def reject(self, problem: Problem, outcome: SampleResult) -> Decision:
+        """Return and remember that a problem is broken, because a reply's score is out of range."""
+        decision = _reject_score(outcome)
+        self._decisions.put(problem.digest, decision)
+        return decision
 
     def _recall_or_try(self, problems: Sequence[Problem]) -> _Decisions:
         context = (
@@ -162,8 +169,10 @@ class ProblemValidator:
     def _decide_by_solution(self, program: ProgramToJudge, outcome: SampleResult) -> Decision:
         if outcome.is_bad_input or outcome.kills_executors:
             return _cannot_run(outcome.reason)
+        if outcome.is_score_out_of_range:
+            return _reject_score(outcome)
         isolation = program.isolation or outcome.isolation
-        if outcome.passed:
+        if outcome.is_accepted:  # the solution of an optimization problem need not be the best
             return Decision(isolation, solution_seconds=self._time_solution(program, outcome))
         return Decision(
             isolation, Flaw.SOLUTION_FAILS, outcome.reason, is_lasting=not outcome.timed_out
@@ -284,19 +293,29 @@ def _cannot_run(reason: str) -> Decision:
     return Decision(flaw=Flaw.CANNOT_RUN, reason=reason, is_lasting=False)
 
 
+def _reject_score(outcome: SampleResult) -> Decision:
+    return _cannot_run(f"{outcome.reason} {SCORE_RANGE_ADVICE}")
+
+
 def _find_checker_flaw(outcomes: Mapping[str, SampleResult]) -> Decision | None:
     """Return the flaw that a checker's trials show, given their outcomes by name."""
+    if excess := next((o for o in outcomes.values() if o.is_score_out_of_range), None):
+        return _reject_score(excess)
+
     right = outcomes.get(_RIGHT_OUTPUT)
-    if right and not right.passed:
+    if right and not right.is_accepted:
         return _cannot_run(f"Its checker does not accept the expected output: {right.reason}")
+
+    # A poor output may earn a part of the points. Only the full score shows a flaw.
     if outcomes[_EMPTY_OUTPUT].passed:
         return Decision(DATA_ISOLATION, Flaw.EMPTY_PASSES, "Its checker accepts an empty output.")
     wrong = {name: outcome for name, outcome in outcomes.items() if name != _RIGHT_OUTPUT}
     if name := next((name for name, outcome in wrong.items() if outcome.passed), ""):
         reason = f"In every test, its checker also accepts the expected output with {name}."
         return Decision(DATA_ISOLATION, Flaw.WRONG_PASSES, reason)
+
     # A checker that is called with its files in the wrong order can crash on these, and accept others.
-    if all(outcome.verdict != Verdict.WRONG_ANSWER for outcome in wrong.values()):
+    if all(outcome.verdict not in (Verdict.WRONG_ANSWER, Verdict.OK) for outcome in wrong.values()):
         return _cannot_run(
             "Its checker gives no verdict on wrong outputs, so it may expect other arguments: "
             + wrong[_EMPTY_OUTPUT].reason

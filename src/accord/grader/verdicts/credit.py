@@ -27,12 +27,17 @@ class Credit(msgspec.Struct, frozen=True):
     passed: int
     total: int
 
+    @property
+    def score(self) -> float:
+        """The mean of the tests' scores."""
+        return self.outcome.score if self.outcome.max_points else self.passed / self.total
+
 
 def count_passed(outcome: SampleResult, total: int) -> Credit:
     """Return what a program's first task shows. Each test case that has passed has at least one test."""
     if outcome.passed:
         return Credit(outcome, total, total)
-    passed = 0 if outcome.isolation.unsupported else round(outcome.points)
+    passed = 0 if outcome.isolation.unsupported else int(outcome.points)
     return Credit(outcome, min(passed, total - 1), total)
 
 

@@ -13,12 +13,13 @@ from accord.core.grading.cases import MAX_TIMEOUTS_CHECK
 from accord.core.grading.function_tests import NO_ANSWER_CHECK
 from accord.core.lifecycle.status import Reason, display_status_of
 from accord.core.model.failures import FAILURE_KINDS, KILLS_EXECUTORS_MESSAGE
-from accord.core.model.result import TestIsolation
+from accord.core.model.result import SCORE_RANGE_CHECK, TestIsolation
 from accord.grader.labels import (
     CODE_LABEL,
     DIFFICULTY_LABEL,
     LANGUAGE_LABEL,
     LIMITS_LABEL,
+    MAX_POINTS_LABEL,
     PROBLEM_LABEL,
     REFUSAL_LABEL,
     TESTS_LABEL,
@@ -26,6 +27,7 @@ from accord.grader.labels import (
 )
 
 _DESCRIPTION_BY_CODE = {kind.code: kind.description for kind in FAILURE_KINDS}
+_COUNT_PATTERN = re.compile(r"[1-9][0-9]{0,8}")
 _LINE_PATTERN = re.compile(r"line ([0-9]{1,9})")
 _CHUNK_CALL_PATTERN = re.compile(r"accord_call_all\(.*\)(?= did not return| hit the )")
 """Feedback names the request for a chunk if the program ends in it, which means nothing to users."""
@@ -45,7 +47,13 @@ class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
     has_verdict: bool
     """False if the sample is unfinished or could not be judged, which is not its fault."""
     passed: bool
+    """True if each test has given it the full score."""
     points: float = 0.0
+    """The sum of its test cases' scores, each of which is from 0 to 1."""
+    max_points: int | None = None
+    """The number of its tests, if their checker may award points."""
+    is_score_out_of_range: bool = False
+    """True if the checker has awarded less than 0 or more than 1, which makes the problem broken."""
     timed_out: bool
     never_answered: bool = False
     """True if it timed out before a function test had got anything from it."""
@@ -77,6 +85,16 @@ class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
         return self.isolation.isolated and self.sandbox != "none"
 
     @property
+    def is_accepted(self) -> bool:
+        """True if no test has failed and it has earned something, even if not the full score."""
+        return self.passed or (self.verdict == "ok" and self.points > 0)
+
+    @property
+    def score(self) -> float:
+        """The mean score of its tests if their checker may award points, and otherwise 0 or 1."""
+        return self.points / self.max_points if self.max_points else float(self.passed)
+
+    @property
     def passed_first_case(self) -> bool:
         """For EvalPlus, whether it passed the base tests."""
         return self.points > 0
@@ -92,6 +110,8 @@ class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
             return "kills executors"
         if self.isolation.unsupported:
             return "unsupported"
+        if self.verdict == "ok":
+            return "partial score"
         return (self.verdict or "").replace("_", " ")
 
     @property
@@ -142,6 +162,14 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
     is_bad_input = line["error_class"] == "bad_input"
     if kills_executors := line.get("reason") == Reason.KILLS_EXECUTORS:
         reason = KILLS_EXECUTORS_MESSAGE
+
+    points = line["score"] or 0.0
+    max_points = _read_count(labels.get(MAX_POINTS_LABEL, ""))
+    is_out_of_range = line.get("feedback_check") == SCORE_RANGE_CHECK
+    is_partial = line["verdict"] == "ok" and max_points is not None and points < max_points
+    if is_partial and max_points and not is_out_of_range:
+        reason = f"Partial score: {points / max_points:.6g} of 1."
+
     location = _LINE_PATTERN.fullmatch(line.get("feedback_location") or "")
     return SampleResult(
         task_id=line["id"],
@@ -153,8 +181,10 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
         difficulty=labels.get(DIFFICULTY_LABEL, ""),
         verdict=line["verdict"],
         has_verdict=line["verdict"] is not None or is_bad_input or kills_executors,
-        passed=line["verdict"] == "ok",
-        points=line["score"] or 0.0,
+        passed=line["verdict"] == "ok" and not (is_partial or is_out_of_range),
+        points=points,
+        max_points=max_points,
+        is_score_out_of_range=is_out_of_range,
         timed_out=line["verdict"] == "time_limit",
         never_answered=line.get("feedback_check") == NO_ANSWER_CHECK,
         failed_line=int(location[1]) if location else 0,
@@ -169,3 +199,8 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
         toolchain=line.get("toolchain"),
         sandbox=line.get("isolation"),
     )
+
+
+def _read_count(label: str) -> int | None:
+    """Return the positive number in a label, which anyone may have set to anything."""
+    return int(label) if _COUNT_PATTERN.fullmatch(label) else None

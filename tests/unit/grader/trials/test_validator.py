@@ -31,6 +31,30 @@ def test_a_checker_must_tell_right_from_wrong(verdicts, flaw):
     assert (decision and decision.flaw) == flaw
 
 
+@pytest.mark.parametrize(
+    ("scores", "flaw"),
+    [
+        ((1, 0.01, 0.5), None),
+        ((0.8, 0.01, 0.9), None),
+        ((0, 0, 0), Flaw.CANNOT_RUN),
+        ((1, 0, 1), Flaw.WRONG_PASSES),
+        ((100, 0, 0.5), Flaw.CANNOT_RUN),
+        ((1, 0, 2), Flaw.CANNOT_RUN),
+    ],
+)
+def test_a_poor_output_may_earn_points_but_no_output_more_than_all(scores, flaw):
+    outcomes = {
+        name: make_outcome(
+            score=min(score, 1),
+            feedback_check="score_range" if score > 1 else None,
+            labels={"max_points": "1"},
+        )
+        for name, score in zip(TRIAL_NAMES, scores, strict=True)
+    }
+    decision = _find_checker_flaw(outcomes)
+    assert (decision and decision.flaw) == flaw
+
+
 def test_a_checker_is_tried_only_on_alterations_that_change_the_outputs():
     row = {"inputs": [""], "outputs": ["a b c"], "checker": "exit(0)"}
 

@@ -46,3 +46,16 @@ def test_the_reason_for_a_limit_names_it_and_not_the_graders_own_call():
 )
 def test_tests_are_isolated_only_in_a_sandbox_of_their_own(fields, is_isolated):
     assert make_outcome(**fields).is_isolated == is_isolated
+
+
+def test_only_full_marks_pass():
+    full, partial = (make_outcome(score=n, labels={"max_points": "2"}) for n in (2, 0.274))
+
+    assert (full.passed, full.score) == (True, 1)
+    assert (partial.passed, partial.score, partial.failure_kind) == (False, 0.137, "partial score")
+    assert partial.result == "failed: Partial score: 0.137 of 1."
+
+
+def test_a_score_out_of_range_is_no_pass():
+    outcome = make_outcome(score=1, feedback_check="score_range", labels={"max_points": "1"})
+    assert (outcome.passed, outcome.is_score_out_of_range) == (False, True)

@@ -149,6 +149,11 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
         """Return the number of tests for partial credit. A test case may have several."""
         return self.count_cases()
 
+    @property
+    def may_award_points(self) -> bool:
+        """True if their checker's protocol can accept an output with less than the full score."""
+        return False
+
     def list_positions(self, stage: Stage) -> Sequence[int]:
         """Return for each test case of a task where the row has its test, from 0."""
         return range(self.count_cases())

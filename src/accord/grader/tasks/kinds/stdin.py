@@ -138,6 +138,10 @@ class StdinTests(Tests, frozen=True, kw_only=True):
     def count_cases(self) -> int:
         return len(self.order)
 
+    @property
+    def may_award_points(self) -> bool:
+        return self.comparison.get("protocol") in ("testlib", "kattis")
+
     def list_positions(self, stage: Stage) -> Sequence[int]:
         return self.order
 
