@@ -352,21 +352,33 @@ class Client(CourseMethods):
             yield from map(Case.from_json, page["items"])
             after = page["next"]
 
-    def file(self, task_id: str, name: str, start: int = 0, replica: int | None = None) -> bytes:
+    def file(
+        self,
+        task_id: str,
+        name: str,
+        start: int = 0,
+        replica: int | None = None,
+        *,
+        end: int | None = None,
+    ) -> bytes:
         """Return the bytes of ``source``, ``stdin``, ``stdout``, ``stderr``, … or ``outputs/PATH``.
 
-        Unlike ``Task.stdout``, they are neither truncated nor decoded. ``start`` is a byte offset. Output
-        comes from the task's result, unless ``replica`` gives a replica number.
+        Unlike ``Task.stdout``, they are neither truncated nor decoded. ``start`` and ``end`` are byte
+        offsets, as in a slice. Output comes from the task's result, unless ``replica`` gives a replica
+        number.
 
         Raises NotFound if there is no such task or file.
         """
-        headers = {"Range": f"bytes={start}-"} if start else {}
+        if end is not None and end <= start:
+            return b""
+        last = "" if end is None else end - 1
+        headers = {"Range": f"bytes={start}-{last}"} if start or end else {}
         query = "" if replica is None else f"?replica={replica}"
         path = f"{_task_path(task_id)}/files/{quote(name)}{query}"
         try:
             return self._http.request("GET", path, idempotent=True, headers=headers).content
         except AccordClientError as error:
-            if start and error.status == 416:  # the offset is at or past the end of the file
+            if headers and error.status == 416:  # the offset is at or past the end of the file
                 return b""
             raise
 

@@ -20,10 +20,12 @@ from accord.grader.errors import (
     ServersDiffer,
 )
 from accord.grader.rewards import Reward
+from accord.grader.verdicts.credit import GradedTest
 
 __all__ = [
     "BrokenProblem",
     "DataError",
+    "GradedTest",
     "Grader",
     "GraderError",
     "MissingField",

@@ -67,11 +67,26 @@ def find_syntax_error(code: str) -> str:
 
 def is_valid_untrusted(code: str) -> bool:
     """Return whether a model's code parses. Code that could keep the parser busy is taken as invalid."""
+    return _is_cheap_to_parse(code) and not find_syntax_error(code)
+
+
+def find_untrusted_syntax_error(code: str) -> SyntaxError | None:
+    """Return why a model's code does not parse. Code that could keep the parser busy is not parsed."""
+    try:
+        if _is_cheap_to_parse(code):
+            with _ignore_warnings():
+                ast.parse(code)
+    except _PARSER_ERRORS as error:
+        return error if isinstance(error, SyntaxError) else None
+    return None
+
+
+def _is_cheap_to_parse(code: str) -> bool:
     if len(code) > _MAX_UNTRUSTED_CHARS or code.count("{") > _MAX_UNTRUSTED_BRACES:
         return False
     steps = (1 if bracket in "([{" else -1 for bracket in _BRACKET_PATTERN.findall(code))
     depths = itertools.accumulate(steps, lambda depth, step: max(0, depth + step), initial=0)
-    return max(depths) <= _MAX_UNTRUSTED_DEPTH and not find_syntax_error(code)
+    return max(depths) <= _MAX_UNTRUSTED_DEPTH
 
 
 def defines(code: str, names: Collection[str]) -> bool:

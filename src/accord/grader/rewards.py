@@ -36,8 +36,16 @@ from accord.grader.tasks.kinds.base import Stage
 from accord.grader.tasks.problem import Problem
 from accord.grader.trials.decisions import Decision, Flaw
 from accord.grader.trials.validator import plan_program
-from accord.grader.verdicts.credit import Credit, add_partial_credit, count_passed
+from accord.grader.verdicts.credit import (
+    Credit,
+    GradedTest,
+    add_second_task,
+    count_credit,
+    plan_second_task,
+)
+from accord.grader.verdicts.feedback import PASSED_MESSAGE, write_feedback, write_reason
 from accord.grader.verdicts.runner import Outage, TaskRunner, log
+from accord.grader.verdicts.runs import RunReader
 
 _MAX_RESUBMISSIONS = 5
 _MAX_CACHED_ROWS = 4096
@@ -74,7 +82,15 @@ class Reward(msgspec.Struct, frozen=True, kw_only=True):
     ``skipped``, or a verdict such as ``wrong_answer``, ``format_error``, ``runtime_error`` or ``time_limit``.
     """
     reason: str
-    """Why the reply got this value. It may quote the hidden tests."""
+    """Why the reply got this value. **It is not safe to show to the model**: it may quote hidden tests."""
+    feedback: str = ""
+    """A text of at most 5,000 characters for the model's next turn. Of a hidden test, it has only the
+    verdict. Empty if the problem was skipped.
+    """
+    tests: tuple[GradedTest, ...] = ()
+    """The tests that have run, in the row's order. Without partial credit, the tests of one script, or a
+    function's recorded calls, run together and are one item.
+    """
     isolated: bool = True
     """False if the reply could have read or faked its tests. ``reason`` then says why."""
     code: str = ""
@@ -137,6 +153,7 @@ class RewardPipeline:
         self._options = options
         runner = TaskRunner(url, token, options.outage_timeout, options.ttl)
         self._session = Session(runner, options.task, partial_credit=options.partial_credit)
+        self._reader = RunReader(runner.client, self._session.builder, reads_public_failures=True)
         self._problems: Memo[Problem] = Memo(_MAX_CACHED_ROWS)
         self._warnings: Memo[None] = Memo(_MAX_REMEMBERED_WARNINGS)
 
@@ -214,9 +231,11 @@ class RewardPipeline:
     ) -> dict[int, Reward]:
         """Skip all replies to each problem of which one has a score out of range. Raises BrokenProblem."""
         decisions = {
-            problems[index].digest: self._session.validator.reject(problems[index], credit.outcome)
+            problems[index].digest: self._session.validator.reject(
+                problems[index], credit.run.outcome
+            )
             for index, credit in results.items()
-            if credit.outcome.is_score_out_of_range
+            if credit.run.outcome.is_score_out_of_range
         }
         return {
             index: self._skip_or_raise(index, self._find_objection(problem, decision))
@@ -297,18 +316,34 @@ class RewardPipeline:
         tasks = list(map(builder.build, distinct))
         for task, group in zip(tasks, groups, strict=True):
             task["labels"] |= call.build_task_labels(copies=len(group))
-        outcomes = self._session.runner.run(call.name, tasks, batch_labels)
-        for outcome in outcomes:
-            if lack := self._session.libraries.explain_failed_import(outcome.reason):
+        runs = self._reader.read_all(
+            distinct, self._session.runner.run(call.name, tasks, batch_labels)
+        )
+        for run in runs:
+            if lack := self._session.libraries.explain_failed_import(run.outcome.reason):
                 self._warn_once(f"A reply imports a missing module, and fails. {lack}")
-        totals = (builder.count_tests(program.problem) for program in distinct)
-        results = list(map(count_passed, outcomes, totals))
-        if self._options.partial_credit:
-            name = f"{call.name}, partial credit"
-            results = add_partial_credit(builder, self._session.runner, name, distinct, results)
+
+        is_partial = self._options.partial_credit
+        results = [
+            count_credit(run, builder.count_tests(run.program.problem), partial_credit=is_partial)
+            for run in runs
+        ]
+        if is_partial:
+            results = self._add_partial_credit(f"{call.name}, partial credit", results)
         return {
             index: credit for group, credit in zip(groups, results, strict=True) for index in group
         }
+
+    def _add_partial_credit(self, name: str, first: Sequence[Credit]) -> list[Credit]:
+        """Run the second tasks as a batch with this name."""
+        plans = [plan_second_task(credit, self._options.task) for credit in first]
+        programs = [plan for plan in plans if isinstance(plan, ProgramToJudge)]
+        outcomes = self._session.runner.run(name, list(map(self._session.builder.build, programs)))
+        runs = iter(self._reader.read_all(programs, outcomes))
+        return [
+            plan if isinstance(plan, Credit) else add_second_task(credit, next(runs))
+            for credit, plan in zip(first, plans, strict=True)
+        ]
 
     def _plan_reply(
         self, problem: Problem, decision: Decision, code: Code, index: int
@@ -325,29 +360,34 @@ class RewardPipeline:
             value=0.0,
             status="no_code",
             reason=program.code.refusal,
+            feedback=program.code.refusal,
             total_tests=self._session.builder.count_tests(program.problem),
             time_limit=self._session.builder.choose_seconds(program),
         )
 
     def _build_reward(self, program: ProgramToJudge, credit: Credit) -> Reward:
-        outcome = credit.outcome
+        outcome = credit.run.outcome
         seconds = self._session.builder.choose_seconds(program)
-        reason = "All tests pass." if outcome.passed else outcome.reason
+        reason = PASSED_MESSAGE if outcome.passed else write_reason(credit.run)
+        if credit.note:
+            reason += f" {credit.note}"
         if outcome.timed_out and seconds == program.max_seconds:
             reason += f" The limit is {seconds:g} s, from the time of the problem's solution."
         if outcome.sandbox == "landlock" and names_denial(reason):
             reason += f" {LANDLOCK_ADVICE}"
         failure = cast(RewardStatus, outcome.failure_kind.replace(" ", "_"))
-        if outcome.max_points and outcome.points % 1 and not self._options.partial_credit:
+        if not self._options.partial_credit and any(0 < test.score < 1 for test in credit.tests):
             self._warn_once(_POINTS_WARNING)
         reward = Reward(
             value=credit.score if self._options.partial_credit else float(outcome.passed),
             status="passed" if outcome.passed else failure,
             reason=reason,
+            feedback=write_feedback(credit.run),
+            tests=credit.tests,
             code=program.code.text,
             passed_tests=credit.passed,
             total_tests=credit.total,
-            cpu_time=outcome.cpu_seconds,
+            cpu_time=credit.cpu_seconds,
             time_limit=seconds,
             server=self.server,
             task_id=outcome.task_id,

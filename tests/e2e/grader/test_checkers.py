@@ -62,7 +62,7 @@ def test_a_checker_judges_by_its_own_protocol_and_its_crash_fails_one_test(serve
 def test_a_named_checker_gives_the_reason(server, tmp_path):
     (tmp_path / "sum.py").write_text(f"{OWN}if not is_right: print('Wrong sum.'); sys.exit(1)")
     wrong, crashing = grade(server.url, {"checker": "sum.py"}, *REPLIES[1:3], checkers=tmp_path)
-    assert (wrong.status, wrong.reason) == ("wrong_answer", "Wrong sum.")
+    assert (wrong.status, wrong.reason) == ("wrong_answer", "Wrong sum. Input: '7'")
     assert (crashing.status, "crashed" in crashing.reason) == ("format_error", True)
 
 

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 from accord.grader import BrokenProblem, Grader
-from tests.e2e.apps.evaluation.test_eval import accord, evaluate
+from tests.e2e.apps.evaluation.test_eval import evaluate
 from tests.e2e.grader.test_grader import grade
+from tests.support.command_line import accord
 
 TESTLIB = """import sys
 n, x = (float(open(path).read() or -1) for path in sys.argv[1:3])

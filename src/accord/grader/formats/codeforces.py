@@ -37,6 +37,8 @@ class _Record(msgspec.Struct):
     """MiB."""
     input_mode: Literal["stdio", "file"] | None = None
     executable: bool | None = None
+    examples: Any = None
+    """The tests that the statement shows."""
     official_tests: Any = None
     official_tests_complete: bool | None = None
     generated_tests: Any = None
@@ -59,7 +61,21 @@ def read_codeforces(source: ProblemSource) -> StdinTests:
     if record.executable is False and not is_interactive(source.row):
         raise DataError("Its field executable is false, so its tests reject right programs.")
     pairs = [tuple(map(_drop_carriage_returns, pair)) for pair in _list_used_pairs(source, record)]
-    return build_stdin_tests(source, harness, pairs)
+    return build_stdin_tests(source, harness, pairs, _find_examples(source, record, pairs))
+
+
+def _find_examples(source: ProblemSource, record: _Record, pairs: Pairs) -> set[int]:
+    """Return the positions of the tests whose input and output the statement shows."""
+    if not has_outputs(source.row.decode(record.examples)):
+        return set()
+    examples = list(map(_normalize_pair, _list_field(source, record.examples)))
+    return {position for position, pair in enumerate(pairs) if _normalize_pair(pair) in examples}
+
+
+def _normalize_pair(pair: tuple[Any, Any]) -> list[Any]:
+    return [
+        _drop_carriage_returns(text).strip() if isinstance(text, str) else text for text in pair
+    ]
 
 
 def describe_missing_tests(source: ProblemSource) -> str:

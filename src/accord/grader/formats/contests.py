@@ -46,7 +46,8 @@ def read_livecodebench(source: ProblemSource) -> Tests:
     """Read tests as ``lcb_runner/benchmarks/code_generation.py`` does. Raises DataError."""
     row = source.row
     if source.is_selected:
-        return read_tests(source, _LIVECODEBENCH, [source.value])
+        is_public = source.name == LIVECODEBENCH_FIELDS[0]
+        return read_tests(source, _LIVECODEBENCH, [source.value], is_first_public=is_public)
     if "private_test_cases" not in row.fields:
         raise DataError(
             "It has no private_test_cases, so its score would be too high. Use the published files. "
@@ -58,7 +59,7 @@ def read_livecodebench(source: ProblemSource) -> Tests:
         convert(row.decode(row.fields.get(name, [])), list[Any], f"{name} cannot be read")
         for name in LIVECODEBENCH_FIELDS
     ]
-    return read_tests(source, _LIVECODEBENCH, values)
+    return read_tests(source, _LIVECODEBENCH, values, is_first_public=True)
 
 
 def is_codecontests(source: ProblemSource) -> bool:
@@ -72,11 +73,12 @@ def read_codecontests(source: ProblemSource) -> Tests:
     """Read the fields of ``contest_problem.proto``. Raises DataError."""
     row = source.row
     values = [source.value] if source.is_selected else _decode_fields(row, CODECONTESTS_FIELDS)
+    is_public = not source.is_selected or source.name == CODECONTESTS_FIELDS[0]
     if row.get("entry_point"):  # CodeContests has none, so another data set uses its names
-        return read_tests(source, _TRAINING_SETS, values)
+        return read_tests(source, _TRAINING_SETS, values, is_first_public=is_public)
     files = convert(row.fields, _FileNames)
     harness = replace(_CODECONTESTS, input_file=files.input_file, output_file=files.output_file)
-    return read_tests(source, harness, values)
+    return read_tests(source, harness, values, is_first_public=is_public)
 
 
 def describe_missing_tests(source: ProblemSource) -> str:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import keyword
 import marshal
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from decimal import Decimal
 from typing import Any, Literal
 
@@ -22,6 +22,7 @@ from accord.grader.formats.encodings import convert, decode_text, load_json
 from accord.grader.formats.fields import Row, advise_option, is_blank
 from accord.grader.formats.sources import NO_TESTS_MESSAGE, ProblemSource
 from accord.grader.tasks.contents import ContentStore, Fields
+from accord.grader.tasks.excerpts import PublicTest, quote_input, shorten
 from accord.grader.tasks.kinds.base import Tests
 from accord.grader.tasks.kinds.calls import CallTests
 from accord.grader.tasks.kinds.stdin import StdinTests, plan_replay
@@ -46,6 +47,8 @@ _INTERPRETER_BYTES = 32 * MIB
 _MAX_MEMORY_BYTES = 4096 * MIB
 _MARSHAL_VERSION = 2
 """Later versions give different bytes for equal values, which would defeat resuming."""
+_MAX_PUBLIC_CALLS = 100
+"""Further ones are treated as hidden, because each takes a request of its own."""
 _MAX_SHORT_ARGUMENT_BYTES = 256
 
 
@@ -86,24 +89,29 @@ def has_outputs(tests: object) -> bool:
     return isinstance(first, dict) and any(first.get(name) is not None for name in names)
 
 
-def read_tests(source: ProblemSource, harness: Harness, values: Sequence[Any]) -> Tests:
+def read_tests(
+    source: ProblemSource, harness: Harness, values: Sequence[Any], *, is_first_public: bool = False
+) -> Tests:
     """Return calls if the row names a function, or else tests with standard input. Raises DataError.
 
     Each of ``values`` is a list of tests, or an object with a list of inputs and one of outputs.
+    ``is_first_public`` says that the row marks the first of them as public.
     """
     fields = source.row.fields
     harness = harness.with_limits(limits.read_seconds(fields), limits.read_memory_bytes(fields))
-    pairs = [pair for value in values for pair in list_pairs(value)]
+    groups = list(map(list_pairs, values))
+    pairs = [pair for group in groups for pair in group]
+    public = range(len(groups[0]) if is_first_public else 0)
     records = [item for value in values for item in (value if isinstance(value, list) else [value])]
     if not (function := _find_function(source.row, records, pairs)):
-        return build_stdin_tests(source, harness, pairs)
+        return build_stdin_tests(source, harness, pairs, public)
     calls = [
         (_restore_keys(list(given)), expected)
         if isinstance(given, list | tuple)
         else _decode_call(convert(given, str, "input"), expected)
         for given, expected in pairs
     ]
-    return _build_call_tests(harness, function, calls, source.store)
+    return _build_call_tests(harness, function, calls, public, source.store)
 
 
 def _find_function(row: Row, records: Sequence[dict[str, Any]], pairs: Pairs) -> str:
@@ -238,15 +246,17 @@ def is_interactive(row: Row) -> bool:
     return bool(description) and not is_blank(description)
 
 
-def build_stdin_tests(source: ProblemSource, harness: Harness, pairs: Pairs) -> StdinTests:
-    """Return tests with the row's own checker. Raises DataError."""
+def build_stdin_tests(
+    source: ProblemSource, harness: Harness, pairs: Pairs, public: Collection[int]
+) -> StdinTests:
+    """Return tests with the row's own checker. ``public`` has positions in ``pairs``. Raises DataError."""
     if is_interactive(source.row):
         raise DataError(_INTERACTIVE_MESSAGE)
     if not pairs:
         raise DataError(NO_TESTS_MESSAGE)
     store = source.store
     pairs = [(_to_text(given), _to_text(expected)) for given, expected in pairs]
-    order = sorted(range(len(pairs)), key=lambda n: (len(pairs[n][0]), pairs[n]))
+    order = sorted(range(len(pairs)), key=lambda n: (n not in public, len(pairs[n][0]), pairs[n]))
     texts = [text for position in order for text in pairs[position]]
     outputs = texts[1::2]
 
@@ -263,6 +273,8 @@ def build_stdin_tests(source: ProblemSource, harness: Harness, pairs: Pairs) -> 
     return StdinTests(
         prelude=harness.prelude,
         order=tuple(order),
+        quoted_inputs=tuple(map(quote_input, texts[::2])),
+        public_tests=tuple(PublicTest(*map(shorten, pairs[n])) for n in order[: len(public)]),
         seconds=harness.seconds,
         memory_bytes=harness.memory_bytes,
         cases=store.add_cases(cases),
@@ -275,7 +287,7 @@ def build_stdin_tests(source: ProblemSource, harness: Harness, pairs: Pairs) -> 
 
 
 def _build_call_tests(
-    harness: Harness, function: str, calls: Pairs, store: ContentStore
+    harness: Harness, function: str, calls: Pairs, public: Collection[int], store: ContentStore
 ) -> CallTests:
     if not function.isidentifier() or keyword.iskeyword(function):
         raise DataError(f"{function[:50]!r} is not the name of a function.")
@@ -287,11 +299,17 @@ def _build_call_tests(
     except ValueError as error:
         raise DataError("Its calls must consist of Python's builtin types.") from error
 
-    order = sorted(range(len(calls)), key=lambda n: (_measure_arguments(calls[n][0]), encoded[n]))
+    order = sorted(
+        range(len(calls)),
+        key=lambda n: (n not in public, _measure_arguments(calls[n][0]), encoded[n]),
+    )
     data = b"".join(marshal.dumps(encoded[position], _MARSHAL_VERSION) for position in order)
     return CallTests(
         prelude=harness.prelude,
         order=tuple(order),
+        public_tests=tuple(
+            _show_call(function, *calls[n]) for n in order[: min(len(public), _MAX_PUBLIC_CALLS)]
+        ),
         seconds=harness.seconds,
         memory_bytes=harness.memory_bytes,
         function=function,
@@ -300,6 +318,13 @@ def _build_call_tests(
         calls_bytes=len(data),
         shortest_call=min(encoded, key=len),
     )
+
+
+def _show_call(function: str, arguments: list[Any], result: object) -> PublicTest:
+    try:
+        return PublicTest(shorten(f"{function}({repr(arguments)[1:-1]})"), shorten(repr(result)))
+    except ValueError:  # an integer has more digits than Python prints
+        return PublicTest(f"{function}(…)", "…")
 
 
 def _measure_arguments(arguments: list[Any]) -> tuple[int, int, str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
@@ -47,6 +47,7 @@ class TaskBuilder:
         self.options = options
         self._environment = {"environment": options.environment} if options.environment else {}
         self._suites: Memo[Fields] = Memo(_MAX_CACHED_SUITES)
+        self._positions: Memo[Sequence[int]] = Memo(_MAX_CACHED_SUITES)
         self._test_counts: Memo[int] = Memo(_MAX_CACHED_COUNTS)
 
     def build(self, program: ProgramToJudge) -> Fields:
@@ -87,6 +88,14 @@ class TaskBuilder:
 
     def count_tests(self, problem: Problem) -> int:
         return self._test_counts.get(problem.tests_digest, problem.tests.count_tests)
+
+    def list_positions(self, program: ProgramToJudge) -> Sequence[int]:
+        """Return for each test case of a program's task where the row has its test."""
+        problem = program.problem
+        return self._positions.get(
+            f"{problem.tests_digest} {program.stage}",
+            lambda: problem.tests.list_positions(program.stage),
+        )
 
     def has_parts(self, problem: Problem) -> bool:
         """Return whether partial credit needs other test cases than those that decide."""

@@ -55,6 +55,8 @@ class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
     is_score_out_of_range: bool = False
     """True if the checker has awarded less than 0 or more than 1, which makes the problem broken."""
     timed_out: bool
+    is_compiled: bool = True
+    """False if its compile step has failed, so that no test has run."""
     never_answered: bool = False
     """True if it timed out before a function test had got anything from it."""
     failed_line: int = 0
@@ -186,6 +188,7 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
         max_points=max_points,
         is_score_out_of_range=is_out_of_range,
         timed_out=line["verdict"] == "time_limit",
+        is_compiled=line["status"] != "compile_failed",
         never_answered=line.get("feedback_check") == NO_ANSWER_CHECK,
         failed_line=int(location[1]) if location else 0,
         is_cut_short=line.get("feedback_check") == MAX_TIMEOUTS_CHECK,

@@ -21,6 +21,7 @@ from accord.grader.replies.extraction import Code
 from accord.grader.replies.messages import Reply
 from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
 from accord.grader.tasks.contents import ContentStore, Fields
+from accord.grader.tasks.excerpts import PublicTest
 
 DATA_ISOLATION = TestIsolation(isolated=True, used_interface=())
 """How inputs and outputs are tested. They are only data, so no solution has to decide that."""
@@ -157,6 +158,24 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
     def list_positions(self, stage: Stage) -> Sequence[int]:
         """Return for each test case of a task where the row has its test, from 0."""
         return range(self.count_cases())
+
+    # -- failures ----------------------------------------------------------------------------
+
+    def get_quoted_input(self, case_index: int) -> str | None:
+        """Return the start of a test case's input, unless the server's feedback names it already."""
+        return None
+
+    def find_public_test(self, case_index: int, failed_line: int) -> PublicTest | None:
+        """Return the test that has failed in a program's first task, if the model may see it.
+
+        The row must mark it as public, and the program's process must have received no hidden input.
+        """
+        return None
+
+    @property
+    def output_name(self) -> str | None:
+        """``stdout`` or the path of the file that has a program's answer. None if that is a return value."""
+        return None
 
     # -- trials ------------------------------------------------------------------------------
 

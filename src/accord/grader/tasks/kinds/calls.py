@@ -12,6 +12,7 @@ from accord.grader.replies.extraction import Code, Target, extract_code
 from accord.grader.replies.messages import Reply
 from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
 from accord.grader.tasks.contents import Content, ContentStore, Fields
+from accord.grader.tasks.excerpts import PublicTest
 from accord.grader.tasks.kinds.base import (
     DATA_ISOLATION,
     Files,
@@ -21,6 +22,7 @@ from accord.grader.tasks.kinds.base import (
     read_guest_file,
 )
 from accord.grader.tasks.kinds.functions import (
+    FIRST_SUITE_LINE,
     FunctionTests,
     build_chunked_tester,
     write_chunked_test,
@@ -39,6 +41,8 @@ class CallTests(FunctionTests, frozen=True, kw_only=True):
     prelude: Prelude
     order: tuple[int, ...]
     """The position in the row of each of the ``calls``."""
+    public_tests: tuple[PublicTest, ...]
+    """Those of the first ``calls``."""
     seconds: float
     """The time limit of one call."""
     memory_bytes: int
@@ -82,7 +86,12 @@ class CallTests(FunctionTests, frozen=True, kw_only=True):
         return tester | {"limits": self.choose_tester_limits(mode) | {"disk": disk_bytes}}
 
     def list_whole_cases(self) -> list[Fields]:
-        return [{"test": self._write_test(range(len(self.order)))}]
+        # Each public call is a line of its own. So no request has both a public and a hidden input, the
+        # hidden ones are sent last, and the line of a failure tells whether any has been sent.
+        public_count = len(self.public_tests)
+        lines = [range(index, index + 1) for index in range(public_count)]
+        hidden = range(public_count, len(self.order))
+        return [{"test": self._write_test(*lines, *filter(None, [hidden]))}]
 
     def list_part_cases(self, mode: RunMode) -> list[Fields]:
         limits = {"wall": self._choose_wall_seconds(mode, 1)}
@@ -96,6 +105,10 @@ class CallTests(FunctionTests, frozen=True, kw_only=True):
 
     def count_tests(self) -> int:
         return len(self.order)
+
+    def find_public_test(self, case_index: int, failed_line: int) -> PublicTest | None:
+        index = max(failed_line - FIRST_SUITE_LINE, 0)  # a failed import fails the first call
+        return self.public_tests[index] if failed_line and index < len(self.public_tests) else None
 
     @property
     def fixed_isolation(self) -> TestIsolation:
@@ -119,6 +132,9 @@ class CallTests(FunctionTests, frozen=True, kw_only=True):
         """Return the time for a test case. Each call has its own timer, and so has the import."""
         return min(self.choose_seconds(mode) * (call_count + 1), DEFAULT_MAX_LIMITS.wall)
 
-    def _write_test(self, indexes: range) -> str:
-        suite = f"ContestSuite({self.function!r}, {indexes}, may_wrap={self.may_wrap})"
-        return write_chunked_test(_SUITE_MODULE, suite)
+    def _write_test(self, *lines: range) -> str:
+        suites = (
+            f"ContestSuite({self.function!r}, {indexes}, may_wrap={self.may_wrap})"
+            for indexes in lines
+        )
+        return write_chunked_test(_SUITE_MODULE, *suites)

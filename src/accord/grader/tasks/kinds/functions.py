@@ -21,6 +21,9 @@ from accord.grader.tasks.kinds.base import (
     read_language,
 )
 
+FIRST_SUITE_LINE = 2
+"""In the code from ``write_chunked_test``."""
+
 T = TypeVar("T")
 
 
@@ -107,9 +110,10 @@ def build_chunked_tester(
     }
 
 
-def write_chunked_test(module: str, suite: str) -> str:
-    """Return a test for that tester. ``suite`` is an expression in ``module``."""
-    return f"import caller, chunks, {module}\nchunks.check(caller, {module}.{suite})"
+def write_chunked_test(module: str, *suites: str) -> str:
+    """Return a test for that tester. Each suite is an expression in ``module``, and gets a line."""
+    checks = (f"chunks.check(caller, {module}.{suite})" for suite in suites)
+    return "\n".join([f"import caller, chunks, {module}", *checks])
 
 
 def write_stubs(names: Collection[str], methods: Collection[str], result: str) -> str:

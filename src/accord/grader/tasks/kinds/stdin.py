@@ -17,6 +17,7 @@ from accord.grader.replies.extraction import Code, Target, extract_code
 from accord.grader.replies.messages import Reply
 from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
 from accord.grader.tasks.contents import Cases, ContentStore, Fields
+from accord.grader.tasks.excerpts import PublicTest
 from accord.grader.tasks.kinds.base import (
     DATA_ISOLATION,
     CheckerTrials,
@@ -78,6 +79,9 @@ class StdinTests(Tests, frozen=True, kw_only=True):
     prelude: Prelude
     order: tuple[int, ...]
     """The position in the row of each of the ``cases``."""
+    quoted_inputs: tuple[str, ...]
+    public_tests: tuple[PublicTest, ...]
+    """Those of the first ``cases``."""
     seconds: float
     """The time limit of one test."""
     memory_bytes: int
@@ -144,6 +148,17 @@ class StdinTests(Tests, frozen=True, kw_only=True):
 
     def list_positions(self, stage: Stage) -> Sequence[int]:
         return self.order
+
+    def get_quoted_input(self, case_index: int) -> str:
+        return self.quoted_inputs[case_index]
+
+    def find_public_test(self, case_index: int, failed_line: int) -> PublicTest | None:
+        # Each test case has its own process.
+        return self.public_tests[case_index] if case_index < len(self.public_tests) else None
+
+    @property
+    def output_name(self) -> str:
+        return self.comparison.get("file") or "stdout"
 
     @property
     def fixed_isolation(self) -> TestIsolation:

@@ -172,14 +172,14 @@ class Script:
 
     def explain(self, error: BaseException, *, is_from_program: bool) -> dict[str, Any]:
         """Return the report for an exception that ended the test."""
-        if isinstance(error, SystemExit) and not is_from_program:
-            return {"status": "failed", "message": _describe_exit(error)}
         if isinstance(error, SuiteFailure):
             cause = "" if error.__cause__ is None else f": {describe_error(error.__cause__)}"
             return {"status": "failed", "message": f"{error}{cause}"}
         place = _find_last_test_frame(error.__traceback__)
         line = place.tb_lineno if place else 0
         report = {"status": "failed", "location": f"line {line}" if line else ""}
+        if isinstance(error, SystemExit) and not is_from_program:
+            return {**report, "message": _describe_exit(error)}
         assertion = next((a for a in self._assertions if a.lineno <= line <= a.end_lineno), None)
         if type(error) is AssertionError and place and not place.tb_next and assertion:
             report.update(self._explain_assertion(assertion, place), status="assertion_failed")
