@@ -62,6 +62,8 @@ class Grader:
         skip_broken: give no reward for a broken problem, instead of raising BrokenProblem.
         allow_unisolated: accept the problems whose tests must run in the reply's process.
         limits: ``wall`` in seconds and ``memory`` in bytes, in place of the data set's own limits.
+            ``total_timeout`` is the seconds for all tests of a reply together, without its time in the
+            queue. The tests that have not run by then fail.
         time_factor: lower each problem's time limit to this multiple of its own solution's time, rounded
             up to a power of two. EvalPlus uses 4.
         min_time_limit: with ``time_factor``, the seconds below which no limit is lowered. The default is 1.
@@ -251,13 +253,17 @@ def _refuse_strings(**flags: object) -> None:
 def _read_task_options(limits: dict[str, float], environment: str | None) -> TaskOptions:
     limits = {name: to_builtin(value) for name, value in limits.items()}
     for name, value in limits.items():
-        if name not in ("wall", "memory") or not isinstance(value, int | float):
-            raise ValueError("limits takes numbers for wall, in seconds, and for memory, in bytes.")
-        if value < (minimum := getattr(MIN_LIMITS, name)):
-            raise ValueError(f"The limit {name} must be at least {format_limit(name, minimum)}.")
+        if name not in ("wall", "memory", "total_timeout") or not isinstance(value, int | float):
+            raise ValueError(
+                "limits takes numbers for wall and total_timeout, in seconds, and for memory, in bytes."
+            )
+        kind = "memory" if name == "memory" else "wall"
+        if not value >= (minimum := getattr(MIN_LIMITS, kind)):  # NaN fails too
+            raise ValueError(f"The limit {name} must be at least {format_limit(kind, minimum)}.")
     return TaskOptions(
         wall=float(limits.get("wall", 0)) or None,
         memory=int(limits.get("memory", 0)) or None,
+        total_timeout=float(limits.get("total_timeout", math.inf)),
         environment=environment,
     )
 

@@ -22,6 +22,8 @@ class TaskOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds for a script, or for each test of a contest."""
     memory: int | None = None
     """Bytes."""
+    total_timeout: float = math.inf
+    """Seconds for all tests of a reply, in all its tasks."""
     environment: str | None = None
     time_factor: float | None = None
     """The multiple of the time of a problem's solution that a reply gets."""

@@ -353,6 +353,7 @@ class RewardPipeline:
             plan_program(problem, decision, code, str(index)),
             stage=Stage.APART if is_apart else Stage.TOGETHER,
             max_seconds=self._options.task.derive_time_limit(decision.solution_seconds),
+            total_seconds=self._options.task.total_timeout,
         )
 
     def _build_refusal(self, program: ProgramToJudge) -> Reward:

@@ -120,6 +120,17 @@ def test_an_option_ends_partial_credit_after_any_timeouts(server):
     assert all("count as failed" in reward.reason for reward in rewards)
 
 
+@pytest.mark.parametrize("row", [STDIN, CALLS, ASSERTIONS])
+def test_the_total_timeout_ends_a_reply_whose_tests_each_keep_their_limit(server, row):
+    slow = "import time\ndef f(n): return time.sleep(0.3) or n"
+    grader = Grader(server.url, limits={"total_timeout": 1}, partial_credit=True)
+
+    reward = grader.grade(row, slow + "\nprint(f(int(input())))" * (row is STDIN))
+
+    assert (reward.status, "total_timeout" in reward.reason) == ("time_limit", True)
+    assert reward.passed_tests <= len(reward.tests) <= 4
+
+
 def test_partial_credit_runs_a_right_reply_once(server, client):
     reward = Grader(server.url, partial_credit=True).grade({**ASSERTIONS, "id": "once"}, RIGHT)
     assert (reward.passed_tests, reward.total_tests) == (COUNT, COUNT)
@@ -162,7 +173,13 @@ def test_a_long_call_says_once_what_it_waits_for(server, monkeypatch, caplog):
 
 @pytest.mark.parametrize(
     "options",
-    [{"time_factor": 0.5}, {"time_factor": True}, {"min_time_limit": 2}, {"max_timeouts": 0}],
+    [
+        {"time_factor": 0.5},
+        {"time_factor": True},
+        {"min_time_limit": 2},
+        {"max_timeouts": 0},
+        {"limits": {"total": 1}},
+    ],
 )
 def test_an_option_without_meaning_is_refused(options):
     with pytest.raises(ValueError, match=next(iter(options))):

@@ -48,6 +48,8 @@ replace = msgspec.structs.replace
 
 MAX_TIMEOUTS_CHECK = "max_timeouts"
 """The ``check`` of a task's feedback if ``max_timeouts`` or ``max_initial_timeouts`` has ended it."""
+TOTAL_TIMEOUT_CHECK = "total_timeout"
+"""The ``check`` of the feedback on the first test case that ``total_timeout`` has kept from running."""
 MAX_TIMEOUTS_MESSAGE = "Too many tests timed out, so the rest were not run and count as failed."
 _MAX_SPILLED_FEEDBACK_CHARS = 1 << 20
 """The maximum total length of the feedback in test case results that are spilled: stored in a blob,

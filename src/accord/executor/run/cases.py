@@ -18,6 +18,7 @@ import msgspec
 from accord.core.grading.cases import (
     MAX_TIMEOUTS_CHECK,
     MAX_TIMEOUTS_MESSAGE,
+    TOTAL_TIMEOUT_CHECK,
     add_note,
     combine_case_results,
     encode_case_results,
@@ -461,7 +462,7 @@ class CaseMerger:
         result = Result(
             verdict=Verdict.TIME_LIMIT,
             execute=StepResult(limit="wall"),
-            feedback=Feedback(check="total_timeout", message=message),
+            feedback=Feedback(check=TOTAL_TIMEOUT_CHECK, message=message),
         )
         self._merge(CaseOutcome(index=index, result=result, share=0.0), 0.0)
         self.merged_end = index  # Also cancel this test case, in case it is already running.

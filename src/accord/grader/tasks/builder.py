@@ -9,6 +9,7 @@ import msgspec
 
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.result import TestIsolation
+from accord.core.model.spec import YEAR_SECONDS
 from accord.core.model.units import format_size
 from accord.grader import labels
 from accord.grader.memo import Memo
@@ -26,7 +27,7 @@ _MAX_CACHED_COUNTS = 200_000
 
 
 class ProgramToJudge(msgspec.Struct, frozen=True, kw_only=True):
-    """A program to judge. Its last four fields are those of ``RunMode``."""
+    """A program to judge. ``RunMode`` explains the fields that it shares."""
 
     problem: Problem
     code: Code
@@ -37,6 +38,8 @@ class ProgramToJudge(msgspec.Struct, frozen=True, kw_only=True):
     results: Mapping[str, list[str]] = {}
     stage: Stage = Stage.TOGETHER
     max_seconds: float = math.inf
+    total_seconds: float = math.inf
+    """What is left of a reply's ``total_timeout``. Trials have none."""
 
 
 class TaskBuilder:
@@ -69,6 +72,11 @@ class TaskBuilder:
                 **tests.choose_compile_step(program.language),
                 **self._get_suite(program),
             }
+            if program.total_seconds < YEAR_SECONDS:
+                # The server checks the total only between test cases, but one may have all tests.
+                limits["wall"] = min(limits["wall"], program.total_seconds)
+                if "cases" in fields:
+                    fields["total_timeout"] = program.total_seconds
         return {
             "name": f"{program.problem.name}, sample {program.name}",
             "labels": _build_labels(program, mode, code_path=next(iter(files))),

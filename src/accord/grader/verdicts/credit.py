@@ -14,12 +14,16 @@ import msgspec
 from msgspec.structs import replace
 
 from accord.core.grading.cases import MAX_TIMEOUTS_MESSAGE
+from accord.core.model.limits import MIN_LIMITS
 from accord.grader.options import TaskOptions
 from accord.grader.tasks.builder import ProgramToJudge
 from accord.grader.tasks.kinds.base import Stage
 from accord.grader.verdicts.outcomes import SampleResult
 from accord.grader.verdicts.runs import CaseRun, Run
 
+_TOTAL_TIMEOUT_MESSAGE = (
+    "The reply has used up its total_timeout, so any further tests count as failed."
+)
 _SKIPPED_VERDICT = "skipped"
 
 
@@ -64,7 +68,14 @@ def count_credit(run: Run, total: int, *, partial_credit: bool) -> Credit:
     else:
         tests = _grade_cases(run.cases)
         passed = 0 if outcome.isolation.unsupported else _count_passed(tests, total)
-    return Credit(run=run, tests=tests, passed=passed, total=total, cpu_seconds=outcome.cpu_seconds)
+    return Credit(
+        run=run,
+        tests=tests,
+        passed=passed,
+        total=total,
+        cpu_seconds=outcome.cpu_seconds,
+        note="" if outcome.is_out_of_time else _note_total_timeout(run),
+    )
 
 
 def plan_second_task(credit: Credit, options: TaskOptions) -> ProgramToJudge | Credit:
@@ -78,7 +89,9 @@ def plan_second_task(credit: Credit, options: TaskOptions) -> ProgramToJudge | C
         stage = Stage.APART_AFTER_TIMEOUT if outcome.never_answered else Stage.APART
     if stage is Stage.APART_AFTER_TIMEOUT and options.max_timeouts == 1:
         return replace(credit, tests=(), note=MAX_TIMEOUTS_MESSAGE)
-    return replace(program, stage=stage)
+    if credit.run.remaining_seconds < MIN_LIMITS.wall:
+        return replace(credit, note=_TOTAL_TIMEOUT_MESSAGE)
+    return replace(program, stage=stage, total_seconds=credit.run.remaining_seconds)
 
 
 def add_second_task(whole: Credit, parts: Run) -> Credit:
@@ -89,8 +102,13 @@ def add_second_task(whole: Credit, parts: Run) -> Credit:
         return replace(credit, run=parts, passed=0)
 
     total = max(1, whole.total - sum(test.verdict == _SKIPPED_VERDICT for test in tests))
-    note = MAX_TIMEOUTS_MESSAGE if parts.outcome.is_cut_short else ""
+    note = MAX_TIMEOUTS_MESSAGE if parts.outcome.is_cut_short else _note_total_timeout(parts)
     return replace(credit, passed=_count_passed(tests, total), total=total, note=note)
+
+
+def _note_total_timeout(run: Run) -> str:
+    has_mattered = run.remaining_seconds <= 0 and not run.outcome.passed
+    return _TOTAL_TIMEOUT_MESSAGE if has_mattered else ""
 
 
 def _forfeits_credit(outcome: SampleResult) -> bool:

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from accord.client import Task
-from accord.core.grading.cases import MAX_TIMEOUTS_CHECK
+from accord.core.grading.cases import MAX_TIMEOUTS_CHECK, TOTAL_TIMEOUT_CHECK
 from accord.core.grading.function_tests import NO_ANSWER_CHECK
 from accord.core.lifecycle.status import Reason, display_status_of
 from accord.core.model.failures import FAILURE_KINDS, KILLS_EXECUTORS_MESSAGE
@@ -63,6 +63,8 @@ class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
     """The line that the feedback names, or 0. For a function test, it is one of the test's code."""
     is_cut_short: bool = False
     """True if test cases were skipped, because too many had timed out."""
+    is_out_of_time: bool = False
+    """True if its only failure is that ``total_timeout`` has kept a test case from running."""
     wall_seconds: float = 0.0
     cpu_seconds: float = 0.0
     reason: str
@@ -192,6 +194,7 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
         never_answered=line.get("feedback_check") == NO_ANSWER_CHECK,
         failed_line=int(location[1]) if location else 0,
         is_cut_short=line.get("feedback_check") == MAX_TIMEOUTS_CHECK,
+        is_out_of_time=line.get("feedback_check") == TOTAL_TIMEOUT_CHECK,
         wall_seconds=line["wall_time"] or 0.0,
         cpu_seconds=line["cpu_time"] or 0.0,
         reason=labels.get(REFUSAL_LABEL, reason),

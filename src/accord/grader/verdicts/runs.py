@@ -59,6 +59,11 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
     compiler_output: str = ""
     public_failure: PublicFailure | None = None
 
+    @property
+    def remaining_seconds(self) -> float:
+        """What it has left of the ``total_timeout``."""
+        return self.program.total_seconds - self.outcome.wall_seconds
+
 
 class RunReader:
     """Reads finished tasks. Its methods raise the client's errors."""
@@ -109,7 +114,7 @@ class RunReader:
             )
 
         positions = self._builder.list_positions(run.program)
-        results = [case for case in self._client.cases(run.outcome.task_id) if case.verdict]
+        results = [case for case in self._client.cases(run.outcome.task_id) if _has_run(case)]
         cases = [
             CaseRun(
                 position=positions[case.number - 1],
@@ -156,6 +161,11 @@ class RunReader:
         )
 
 
+def _has_run(case: Case) -> bool:
+    """The first test case after the ``total_timeout`` gets a verdict, although it has taken no time."""
+    return case.verdict is not None and not (case.verdict == "time_limit" and not case.wall_time)
+
+
 def _is_summary_complete(program: ProgramToJudge, builder: TaskBuilder) -> bool:
     """Return whether a task's points tell its test cases' results: all pass, up to the last that has run."""
     ends_at_failure = program.stage is Stage.TOGETHER or len(builder.list_positions(program)) == 1
@@ -173,7 +183,8 @@ def summarize_run(program: ProgramToJudge, outcome: SampleResult, builder: TaskB
 
     *passed, last = builder.list_positions(program)[: int(outcome.points) + 1]
     cases = [CaseRun(position=position, verdict="ok", score=1.0) for position in passed]
-    cases.append(CaseRun(position=last, verdict=str(outcome.verdict), score=0.0))
+    if not outcome.is_out_of_time:
+        cases.append(CaseRun(position=last, verdict=str(outcome.verdict), score=0.0))
     run = msgspec.structs.replace(run, cases=cases)
 
     if not program.problem.tests.output_name and (found := find_public_case(run)):

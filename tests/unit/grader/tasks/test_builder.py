@@ -96,3 +96,16 @@ def test_a_problem_with_files_gives_the_input_and_collects_the_output():
 def test_a_layouts_cpp_has_the_standard_of_its_own_harness(row, language, is_cpp17):
     command = build_task(make_program(row, language=language)).get("compile", {}).get("command", [])
     assert [word for word in command if "-std" in word] == ["-std=c++17"] * is_cpp17
+
+
+@pytest.mark.parametrize("row", [STDIN, CALLS, ASSERTIONS])
+def test_the_total_timeout_also_bounds_each_test_case_but_no_trial(row):
+    task = build_task(make_program(row, total_seconds=2))
+    assert (task["total_timeout"], task["limits"]["wall"]) == (2, 2)
+    assert "total_timeout" not in build_task(make_program(row), total_timeout=2)
+
+
+def test_a_program_with_its_tests_inside_gets_the_total_timeout_as_its_wall_limit():
+    row = {"name": "f", "language": "js", "prompt": "function f() {", "tests": "f()"}
+    task = build_task(make_program(row, total_seconds=2))
+    assert ("total_timeout" in task, task["limits"]["wall"]) == (False, 2)

@@ -80,3 +80,13 @@ def test_the_second_task_counts_the_tests_of_a_program_that_has_failed(cases, li
 def test_only_a_program_that_can_still_earn_something_runs_again(whole, stage):
     plan = plan_second_task(whole, TaskOptions())
     assert (plan.stage if isinstance(plan, ProgramToJudge) else None) == stage
+
+
+def test_the_second_task_gets_what_the_first_has_left_of_the_total_timeout():
+    def plan(wall_seconds: float) -> Any:
+        program = make_program(CALLS, total_seconds=5)
+        run = Run(program=program, outcome=make_outcome("wrong_answer", wall_time=wall_seconds))
+        return plan_second_task(count_credit(run, 2, partial_credit=True), TaskOptions())
+
+    assert plan(3).total_seconds == 2
+    assert (plan(5).score, "total_timeout" in plan(5).note) == (0, True)
