@@ -48,6 +48,15 @@ def test_otherwise_only_full_marks_count_and_the_grader_says_so_once(server, cap
     assert caplog.text.count("awards points") == 1
 
 
+def test_a_solution_stands_in_for_expected_outputs_that_are_no_answers(server):
+    row = {**make_row(), "outputs": ["99", "99"]}
+    grader = Grader(server.url, partial_credit=True)
+
+    with pytest.raises(BrokenProblem, match="add a solution"):
+        grader.grade(row, REPLIES[0])
+    assert grader.grade({**row, "solution": REPLIES[1]}, REPLIES[2]).value == SCORES[2]
+
+
 def test_a_score_above_1_makes_the_problem_broken(server):
     with pytest.raises(BrokenProblem, match="awards 250 points"):
         Grader(server.url).grade(make_row(), BEATS_THE_BEST)

@@ -230,6 +230,9 @@ class ProblemValidator:
             return []
         replayed = replace(problem, tests=trials.tests)
         texts = {_RIGHT_OUTPUT: trials.right, _EMPTY_OUTPUT: trials.empty, **trials.wrong}
+        if problem.tests.may_award_points and problem.solutions:
+            # The file may have only the best known score. The solution shows that the checker can accept.
+            del texts[_RIGHT_OUTPUT]
         return [
             plan_program(replayed, Decision(DATA_ISOLATION), Code(text), name, "python")
             for name, text in texts.items()
@@ -304,7 +307,12 @@ def _find_checker_flaw(outcomes: Mapping[str, SampleResult]) -> Decision | None:
 
     right = outcomes.get(_RIGHT_OUTPUT)
     if right and not right.is_accepted:
-        return _cannot_run(f"Its checker does not accept the expected output: {right.reason}")
+        advice = (
+            " If that is only a score to compare with, add a solution." if right.max_points else ""
+        )
+        return _cannot_run(
+            f"Its checker does not accept the expected output: {right.reason}{advice}"
+        )
 
     # A poor output may earn a part of the points. Only the full score shows a flaw.
     if outcomes[_EMPTY_OUTPUT].passed:
