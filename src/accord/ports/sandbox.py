@@ -41,6 +41,10 @@ class Preload(msgspec.Struct, frozen=True, kw_only=True):
     """Modules that each program will import. They are in its ``sys.modules`` and its peak memory."""
     cached: tuple[str, ...] = ()
     """Modules of the standard library, which a program does not see unless it imports them."""
+    is_optional: bool = False
+    """True if the program runs only once, and so must not wait for the cache. It then gets one only if its
+    user has just run other programs on this slot.
+    """
 
 
 class ImageRoot(msgspec.Struct, frozen=True, kw_only=True):

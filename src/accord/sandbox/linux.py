@@ -421,11 +421,15 @@ class LinuxSandboxProvider:
             mounts,
             network=network,
             # A cache does not pay off in a sandbox that is used once.
-            preload=preload if owner else Preload(imported=preload.imported),
+            preload=Preload(imported=preload.imported, cached=preload.cached if owner else ()),
             confidential=confidential,
             image=image,
         )
-        running = self._pool.acquire(key, owner, snapshot_fd)
+        spare_key = key
+        if preload.is_optional:
+            spare_key = key.without_cache()
+            key = self._pool.choose_ready_key(key, owner)
+        running = self._pool.acquire(key, owner, snapshot_fd, spare_key)
         return_to_pool = partial(self._pool.release, running, key, owner)
         return LinuxSandbox(
             running,

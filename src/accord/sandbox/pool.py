@@ -293,6 +293,9 @@ class PoolKey(msgspec.Struct, frozen=True):
     confidential: bool = False
     image: ImageRoot | None = None
 
+    def without_cache(self) -> PoolKey:
+        return msgspec.structs.replace(self, preload=Preload(imported=self.preload.imported))
+
 
 def pool_key(
     slot: int,
@@ -346,10 +349,36 @@ class SandboxPool:
         self.reuse_count = 0
         """The number of tasks that reused an earlier task's sandbox."""
 
-    def acquire(self, key: PoolKey, owner: str, snapshot_fd: int | None = None) -> RunningSandbox:
+    def choose_ready_key(self, key: PoolKey, owner: str) -> PoolKey:
+        """Return the key if a sandbox with its cached modules is ready, or else the key without them.
+
+        If the owner's runs follow each other closely, such a sandbox becomes the spare, for a later run.
+        """
+        plain_key = key.without_cache()
+        with self._changed:
+            used, spare = self._used.get(key), self._spares.get(key.slot)
+            if (used and used.owner == owner) or (spare and spare.key == key):
+                return key
+
+            last = self._used.get(plain_key)
+            now = self._clock.monotonic()
+            is_busy = last and last.owner == owner and now - last.idle_since < _SPARE_TTL_SECONDS
+            # Tasks that alternate between two selections must not keep replacing each other's spare.
+            is_awaited = spare and spare.key.preload.cached and spare.key not in self._used
+            if is_busy and not is_awaited and not self._closed:
+                if spare:
+                    self._to_destroy.append(self._spares.pop(key.slot).sandbox)
+                self._spare_requests[key.slot] = key
+                self._wake_worker()
+        return plain_key
+
+    def acquire(
+        self, key: PoolKey, owner: str, snapshot_fd: int | None, spare_key: PoolKey
+    ) -> RunningSandbox:
         """Return a clean sandbox: the owner's last one on this slot, else the spare, else a new one.
 
-        The owner's last one may still contain the files of ``snapshot_fd``. Raises SandboxError.
+        The owner's last one may still contain the files of ``snapshot_fd``. If the slot needs a new spare,
+        that gets ``spare_key``. Raises SandboxError.
         """
         with self._changed:
             self._evict_unrelated(key, owner)
@@ -366,7 +395,7 @@ class SandboxPool:
                 spare = None
             # No spare is started for a sandbox with numpy or the test runner, because that is slow.
             if owner and not self._closed and not key.preload.imported:
-                self._spare_requests[key.slot] = key
+                self._spare_requests[key.slot] = spare_key
             self._wake_worker()
         return spare.sandbox if spare is not None else self._start_sandbox(key)
 

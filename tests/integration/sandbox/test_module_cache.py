@@ -20,6 +20,7 @@ from tests.integration.sandbox.test_fork_server import PROGRAMS, provider, run_m
 from tests.integration.sandbox.test_sandbox import SETTINGS
 from tests.support.suites.sandbox_suite import DISK_BYTES, LIMITS
 from tests.support.uids import FIRST_UID
+from tests.support.waiting import poll_until
 
 __all__ = ["provider"]
 
@@ -118,6 +119,18 @@ def test_tasks_with_different_preloads_keep_their_sandboxes(provider):
     first = set(open_each("ann"))
     assert set(open_each("ann")) == first
     assert set(open_each("bob")).isdisjoint(first)
+
+
+def test_a_single_run_never_waits_for_the_cache_but_later_ones_get_it(provider, monkeypatch):
+    monkeypatch.setattr("accord.sandbox.pool._SPARE_TTL_SECONDS", 600)
+    optional = Preload(cached=("heapq",), is_optional=True)
+
+    def is_cached():
+        return "heapq" not in run(provider, f"{PRINT_EXECUTED}import heapq", preload=optional)[1]
+
+    assert not is_cached()
+    poll_until(is_cached, 60)
+    assert is_cached()
 
 
 @pytest.mark.parametrize("cgroup", [SETTINGS.cgroup, "poll"])

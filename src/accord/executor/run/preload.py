@@ -1,4 +1,4 @@
-"""Chooses the modules that the fork server imports once, so that a task's test cases need not."""
+"""Chooses the modules that the fork server imports once, so that programs need not."""
 
 from __future__ import annotations
 
@@ -32,6 +32,8 @@ _MAX_SAVED_BYTES = 8 * MIB
 """An upper bound on how much preloading lowers the reported memory of one process."""
 _MIN_MEMORY_BYTES = 32 * MIB
 """Below this memory limit, many test cases would come so close to it that they ran twice."""
+_MAX_SINGLE_RUN_SECONDS = 60.0
+"""With a higher wall limit, repeating a run could cost far more than the milliseconds that are saved."""
 _MIN_CASES_FOR_NUMPY = 3
 _IMPORT_LINE_PATTERN = re.compile(rb"^.*import.*", re.MULTILINE)
 _NUMPY_IMPORT_PATTERN = re.compile(rb"^[ \t]*(?:import|from)[ \t]+numpy\b", re.MULTILINE)
@@ -42,12 +44,14 @@ _NUMPY_DEPENDENCIES = sys.stdlib_module_names | {"numpy"}
 
 
 def choose_preload(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> Preload:
-    """Return the modules for a task's test cases. ``read`` returns the bytes of a content."""
+    """Return the modules for a task's program. ``read`` returns the bytes of a content."""
     is_function_test = has_function_tests(spec)
     is_python = toolchain_language(spec.language or "") == "python"
-    is_repeated = is_function_test or (is_python and len(spec.cases) > 1)
-    if not is_repeated or spec.execute.limits.memory < _MIN_MEMORY_BYTES:
+    if not (is_function_test or is_python) or spec.execute.limits.memory < _MIN_MEMORY_BYTES:
         return Preload()
+    if not spec.cases or (len(spec.cases) == 1 and not is_function_test):
+        return _choose_for_single_run(spec, read)
+
     # A test without isolation runs in the program's sandbox.
     imported: tuple[str, ...] = ("accord_program", "accord_tester") if is_function_test else ()
     lines = _read_import_lines(spec, read)
@@ -56,12 +60,27 @@ def choose_preload(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> Pr
     is_worth_numpy = is_function_test or len(spec.cases) >= _MIN_CASES_FOR_NUMPY
     if is_worth_numpy and _NUMPY_IMPORT_PATTERN.search(lines) and not _may_shadow_numpy(spec):
         return Preload(imported=(*imported, "numpy"), cached=ALL_MODULES)
-    words = set(re.findall(r"\w+", lines.decode("latin-1")))
-    if spec.environment or not words.isdisjoint(_RARER_MODULES):
-        return Preload(imported=imported, cached=ALL_MODULES)
-    if is_function_test or not words.isdisjoint(USUAL_MODULES):
-        return Preload(imported=imported, cached=USUAL_MODULES)
-    return Preload()
+    cached = ALL_MODULES if spec.environment else _select_modules(lines)
+    return Preload(imported=imported, cached=cached or (USUAL_MODULES if is_function_test else ()))
+
+
+def _choose_for_single_run(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> Preload:
+    # A run that comes close to its memory limit is repeated, which must be cheap and go unnoticed.
+    limits = (spec.cases and spec.cases[0].limits) or spec.execute.limits
+    is_observed = spec.live_input or spec.network or spec.interactor
+    if is_observed or limits.wall > _MAX_SINGLE_RUN_SECONDS:
+        return Preload()
+
+    cached = _select_modules(_read_import_lines(spec, read) or b"")
+    return Preload(cached=cached, is_optional=bool(cached))
+
+
+def _select_modules(import_lines: bytes) -> tuple[str, ...]:
+    """Return the smallest selection that has the modules which these lines name."""
+    words = set(re.findall(r"\w+", import_lines.decode("latin-1")))
+    if not words.isdisjoint(_RARER_MODULES):
+        return ALL_MODULES
+    return () if words.isdisjoint(USUAL_MODULES) else USUAL_MODULES
 
 
 def may_owe_success_to_preload(step: StepResult, memory_limit: int) -> bool:

@@ -29,9 +29,11 @@ from accord.executor.run.context import Run, StopReason
 from accord.executor.run.failures import failure_from, internal_failure
 from accord.executor.run.machine_faults import confirm_verdict
 from accord.executor.run.outputs import COMPILE_PREFIX, Outputs
+from accord.executor.run.preload import choose_preload, may_owe_success_to_preload
 from accord.executor.run.program_runner import ProgramRunner
 from accord.executor.run.warm_worker import WarmWorkerHolder
 from accord.ports.reports import FinishedReplica
+from accord.ports.sandbox import Preload
 
 replace = msgspec.structs.replace
 
@@ -102,16 +104,42 @@ def _read_input(run: Run, content: Content) -> Iterator[bytes]:
 
 def _run_once(run: Run, outputs: Outputs) -> Result:
     """Run a task that has no test cases."""
-    tester = run.assignment.task.spec.interactor
-    return judge_test_case(partial(_prepare_and_judge, run, outputs), tester, Case())[0]
+    spec = run.assignment.task.spec
+    preload = choose_preload(spec, run.read)
+    judge_once = partial(_prepare_and_judge, run, outputs, preload)
+    result, _ = judge_test_case(judge_once, spec.interactor, Case())
+
+    step = result.execute
+    if preload.cached and step and may_owe_success_to_preload(step, spec.execute.limits.memory):
+        return _confirm_memory_verdict(run, result)
+    return result
 
 
-def _prepare_and_judge(run: Run, outputs: Outputs, mode: TestMode) -> tuple[Result, CheckResult]:
+def _confirm_memory_verdict(run: Run, result: Result) -> Result:
+    """Repeat a run without preloading, which can change its verdict only to a memory limit.
+
+    Users may have watched the first run's output, so the result keeps that.
+    """
+    outputs = Outputs(run, "memory-", partial(_read_input, run))
+    try:
+        repeated, _ = _prepare_and_judge(run, outputs, Preload(), TestMode())
+    finally:
+        outputs.discard()
+
+    if repeated.verdict is not Verdict.MEMORY_LIMIT or not (repeated.execute and result.execute):
+        return result
+    step = replace(repeated.execute, stdout=result.execute.stdout, stderr=result.execute.stderr)
+    return replace(result, verdict=repeated.verdict, feedback=None, execute=step)
+
+
+def _prepare_and_judge(
+    run: Run, outputs: Outputs, preload: Preload, mode: TestMode
+) -> tuple[Result, CheckResult]:
     if outputs.streams:
         # A test of the program's functions may run twice, so drop the first run's output.
         outputs.discard()
     spec = run.assignment.task.spec
-    with ProgramRunner(run, spec) as runner:
+    with ProgramRunner(run, spec, preload=preload) as runner:
         runner.open()
         compiled, verdict = runner.prepare(outputs)
         compiled = compiled and outputs.with_streams(compiled, COMPILE_PREFIX)

@@ -330,15 +330,21 @@ def test_numpy_is_preloaded_if_many_cases_import_it_unambiguously(
         ),
     ],
 )
+@pytest.mark.parametrize("case_count", [0, 1])
 def test_a_run_without_preloading_decides_a_close_memory_verdict(
-    slots: Slots, monkeypatch: pytest.MonkeyPatch, runs: list[ScriptedProgram], verdict: Verdict
+    slots: Slots,
+    monkeypatch: pytest.MonkeyPatch,
+    runs: list[ScriptedProgram],
+    verdict: Verdict,
+    case_count: int,
 ) -> None:
     preload = Preload(cached=("typing",))
     monkeypatch.setattr("accord.executor.run.case.choose_preload", lambda *_: preload)
+    monkeypatch.setattr("accord.executor.run.replica.choose_preload", lambda *_: preload)
     remaining = iter(runs)
     slots.provider.acts["cat"] = lambda _: next(remaining)
-    cases = (Case(limits=Limits(memory=64 * MIB)),)
-    slots.assign(1, execute=make_step(command=("cat",)), cases=cases)
+    step = make_step(command=("cat",), limits=Limits(memory=64 * MIB))
+    slots.assign(1, execute=step, cases=(Case(),) * case_count)
     assert result(slots.end()).verdict is verdict
     assert slots.provider.preloads == [preload, Preload()][: len(runs)]
 
@@ -361,7 +367,9 @@ def test_numpy_is_preloaded_beside_the_runner_of_a_single_function_test() -> Non
         (b"from typing import List", 2, 32, USUAL_MODULES),
         (b"import sys, fractions", 2, 32, ALL_MODULES),
         (b"import sys\nstring = input()", 2, 32, ()),
-        (b"import typing", 1, 32, ()),
+        (b"import typing", 1, 32, USUAL_MODULES),
+        (b"from statistics import *", 0, 32, ALL_MODULES),
+        (b"import sys", 0, 32, ()),
         (b"import typing", 2, 16, ()),
     ],
 )
@@ -372,6 +380,18 @@ def test_modules_are_cached_where_that_pays_off(
     source = Source(files={"main.py": inline_content(program)})
     spec = make_spec(language="python", source=source, execute=step, cases=(Case(),) * cases)
     assert choose_preload(spec, lambda _: [program]).cached == expected
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"network": True}, {"live_input": True}, {"execute": make_step(limits=Limits(wall=61))}],
+)
+def test_a_single_run_that_must_not_be_repeated_gets_no_cache(fields: dict[str, Any]) -> None:
+    source = Source(files={"main.py": inline_content(b"import typing")})
+    usual, special = (make_spec(language="python", source=source, **own) for own in ({}, fields))
+
+    assert choose_preload(usual, lambda _: [b"import typing"]).is_optional
+    assert choose_preload(special, lambda _: [b"import typing"]) == Preload()
 
 
 def submit_with_samples(slots: Slots, number: int, acts: Mapping[bytes, ScriptedProgram]) -> None:
