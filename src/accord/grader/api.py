@@ -128,6 +128,7 @@ class Grader:
             task=_add_time_options(task_options, time_factor, min_time_limit, max_timeouts),
             fields=fields,
             read=build_read_options(
+                task_options,
                 checkers,
                 compare,
                 language,

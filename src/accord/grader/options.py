@@ -58,3 +58,5 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True):
     starts_in_reasoning: bool = False
     """True if the chat template opens the reasoning of each reply."""
     reasoning_tags: ReasoningTags = USUAL_TAGS
+    task: TaskOptions = TaskOptions()
+    """A row's limit needs no unit if these replace it."""

@@ -98,6 +98,7 @@ def build_task_options(
 
 
 def parse_read_options(
+    task: TaskOptions,
     checkers: Path | None,
     compare: str | None,
     language: str | None,
@@ -111,6 +112,7 @@ def parse_read_options(
     )
     try:
         return build_read_options(
+            task,
             checkers,
             comparison,
             language,

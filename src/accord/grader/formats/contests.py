@@ -18,8 +18,9 @@ from accord.grader.tasks.kinds.base import Tests
 LIVECODEBENCH_FIELDS = ("public_test_cases", "private_test_cases")
 CODECONTESTS_FIELDS = ("public_tests", "private_tests", "generated_tests", "hidden_tests")
 
+_CODECONTESTS_PLUS_FIELDS = ("true_positive_rate", "correct_submissions", "generator_cmd")
 _LIVECODEBENCH = Harness(prelude="LiveCodeBench", seconds=6.0)
-_APPS = Harness(prelude="APPS", seconds=4.0, wraps_results="maybe")
+_APPS = Harness(prelude="APPS", seconds=4.0, wraps_results="maybe", ignores_text_limits=True)
 _CODECONTESTS = Harness(prelude="none", seconds=10.0)
 _NEMO_GYM = Harness(prelude="all", seconds=10.0)
 _TRAINING_SETS = Harness(prelude="all", seconds=6.0, wraps_results="maybe")
@@ -91,6 +92,20 @@ def describe_missing_tests(source: ProblemSource) -> str:
     return "It has only public tests." if present == [names[0]] else ""
 
 
+def is_codecontests_plus(source: ProblemSource) -> bool:
+    has_own_fields = not source.row.fields.keys().isdisjoint(_CODECONTESTS_PLUS_FIELDS)
+    return source.name == "test_cases" and has_outputs(source.value) and has_own_fields
+
+
+def read_codecontests_plus(source: ProblemSource) -> Tests:
+    """Read the tests and limits of Code-Contests-Plus, which runs on SandboxFusion. Raises DataError."""
+    fields = source.row.fields
+    fields.setdefault("time_limit_ms", fields.get("time_limit"))
+    fields.setdefault("memory_limit_mb", fields.get("memory_limit"))
+    harness = replace(_TRAINING_SETS, cpp_standard=SANDBOXFUSION_CPP_STANDARD)
+    return read_tests(source, harness, [source.value])
+
+
 def is_apps(source: ProblemSource) -> bool:
     return source.name == "input_output" and has_outputs(source.value)
 
@@ -105,6 +120,8 @@ def read_inputs_and_outputs(source: ProblemSource) -> Tests:
     tests = source.value
     first = tests[0] if isinstance(tests, list) else tests
     harness = _NEMO_GYM if "verifier_metadata" in source.row.fields else _TRAINING_SETS
+    if "verification_info" in source.row.fields:  # PrimeIntellect has kept TACO's metadata
+        harness = replace(harness, ignores_text_limits=True)
     if first.get("testtype"):  # they were copied from LiveCodeBench
         harness = replace(harness, wraps_results="never")
     elif isinstance(tests, dict) and tests.get("type") == "function_call":  # ScaleBox's

@@ -15,6 +15,11 @@ from accord.grader.replies.messages import is_message
 
 _ID_NAMES = ("task_id", "question_id", "problem_id", "id", "name")
 _CONTAINER_NAMES = ("reward_model", "ground_truth", "verification_info", "verifier_metadata", "doc")
+LIMIT_UNITS: Mapping[str, Mapping[str, float]] = {
+    "time_limit": {"time_limit_seconds": 1, "time_limit_ms": 1e-3},
+    "memory_limit": {"memory_limit_bytes": 1, "memory_limit_kb": 2**10, "memory_limit_mb": 2**20},
+}
+"""For each limit, the roles whose name has its unit, with that unit in seconds or bytes."""
 USUAL_NAMES: Mapping[str, tuple[str, ...]] = {
     "tests": (
         *("base_input", "test_list", "test", "public_test_cases", "private_test_cases"),
@@ -40,6 +45,7 @@ USUAL_NAMES: Mapping[str, tuple[str, ...]] = {
         *("input_format", "output_format", "note", "cf_tags", "responses_create_params"),
     ),
     "difficulty": ("difficulty",),
+    **{role: (role,) for units in LIMIT_UNITS.values() for role in units},
     "reply": (
         *("solution", "completion", "code_list", "completions", "output", "output_list"),
         *("reply", "generation", "generations", "response", "responses", "prediction", "resps"),

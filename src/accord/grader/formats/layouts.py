@@ -59,6 +59,7 @@ LAYOUTS = (
         contests.read_codecontests,
         describe_missing_tests=contests.describe_missing_tests,
     ),
+    Layout("Code-Contests-Plus", contests.is_codecontests_plus, contests.read_codecontests_plus),
     Layout(
         "Codeforces",
         codeforces.is_codeforces,

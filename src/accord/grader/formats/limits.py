@@ -1,46 +1,37 @@
-"""Reads a problem's own limits, whose fields have different units in different data sets."""
+"""Reads a problem's own limits. A unit comes from the field's name or the layout, never from the size."""
 
 from __future__ import annotations
 
-from typing import Any
+import sys
 
-from accord.core.model.limits import MIB
-from accord.grader.formats.fields import Document
-
-_SECONDS_BY_RANGE = {(0.01, 60): 1, (500, 60_000): 1e-3}
-"""Codeforces has seconds, and Code-Contests-Plus milliseconds. A number such as 120 could be either."""
-_BYTES_BY_RANGE = {(16, 1 << 14): MIB, (1 << 15, 1 << 22): 1 << 10, (1 << 24, 1 << 40): 1}
+from accord.grader.errors import DataError, MissingField
+from accord.grader.formats.encodings import convert
+from accord.grader.formats.fields import LIMIT_UNITS, Row, is_blank
 
 
-def read_seconds(fields: Document) -> float | None:
-    """Return the row's time limit, if its unit is clear. TACO has texts, which its harness ignores too.
+def read_limit(row: Row, name: str, *, may_ignore: bool) -> float | None:
+    """Return ``time_limit`` in seconds or ``memory_limit`` in bytes, if the row has it. Raises DataError."""
+    units = LIMIT_UNITS[name]
+    for role, unit in units.items():
+        if (value := row.get(role)) is not None:
+            return unit * _read_number(value, role)
 
-    >>> [read_seconds({"time_limit": limit}) for limit in (2, 2000, {"nanos": 5e8}, 120, "2 s")]
-    [2.0, 2.0, 0.5, None, None]
-    """
-    limit = fields.get("time_limit")
-    if isinstance(limit, dict):  # CodeContests' Duration
-        whole, nanos = (_read_number(limit.get(name)) for name in ("seconds", "nanos"))
-        return whole + nanos / 1e9 or None
-    return _convert_by_size(limit, _SECONDS_BY_RANGE)
+    value = row.fields.get(name)
+    if name == "time_limit" and isinstance(value, dict) and value.keys() <= {"seconds", "nanos"}:
+        seconds, nanos = (_read_number(value.get(part) or 0, name) for part in ("seconds", "nanos"))
+        return seconds + nanos / 1e9
+    if is_blank(value) or may_ignore or not units.keys().isdisjoint(row.paths):
+        return None
 
-
-def read_memory_bytes(fields: Document) -> float | None:
-    """Return the row's memory limit, if its unit is clear.
-
-    >>> [read_memory_bytes({"memory_limit": limit}) for limit in (256, 262_144, 2)]
-    [268435456.0, 268435456.0, None]
-    """
-    in_bytes = _read_number(fields.get("memory_limit_bytes"))
-    return in_bytes or _convert_by_size(fields.get("memory_limit"), _BYTES_BY_RANGE)
-
-
-def _read_number(value: object) -> float:
-    return float(value) if isinstance(value, int | float) and 0 < value < 1 << 60 else 0.0
-
-
-def _convert_by_size(value: object, units: dict[Any, Any]) -> float | None:
-    number = _read_number(value)
-    return next(
-        (number * unit for (low, high), unit in units.items() if low <= number <= high), None
+    option = "wall" if name == "time_limit" else "memory"
+    raise MissingField(
+        f"Its {name} has no known unit. If it is a number, give it the role {' or '.join(units)}, with "
+        f'--field ROLE={name}, or in Python with fields={{ROLE: "{name}"}}. Or replace it for all rows, '
+        f'with --{option} or limits={{"{option}": …}}.'
     )
+
+
+def _read_number(value: object, name: str) -> float:
+    if not 0 <= (number := convert(value, float, name)) <= sys.maxsize:
+        raise DataError(f"Its {name} is {number:g}, which cannot be a limit. Correct or remove it.")
+    return number

@@ -66,6 +66,8 @@ class Harness(msgspec.Struct, frozen=True, kw_only=True):
     """Whether each expected result of a problem's calls is in a list of one item."""
     ignores_case_of_yes_no: bool = False
     """True if outputs are compared as in open-r1."""
+    ignores_text_limits: bool = False
+    """True if rows quote their limits from the statement, as in "2 seconds", and nothing reads those."""
     cpp_standard: str | None = None
     """The value of the compiler's ``-std``, if the harness runs C++."""
 
@@ -97,8 +99,10 @@ def read_tests(
     Each of ``values`` is a list of tests, or an object with a list of inputs and one of outputs.
     ``is_first_public`` says that the row marks the first of them as public.
     """
-    fields = source.row.fields
-    harness = harness.with_limits(limits.read_seconds(fields), limits.read_memory_bytes(fields))
+    harness = harness.with_limits(
+        _read_limit(source, harness, "time_limit", source.options.task.wall),
+        _read_limit(source, harness, "memory_limit", source.options.task.memory),
+    )
     groups = list(map(list_pairs, values))
     pairs = [pair for group in groups for pair in group]
     public = range(len(groups[0]) if is_first_public else 0)
@@ -112,6 +116,13 @@ def read_tests(
         for given, expected in pairs
     ]
     return _build_call_tests(harness, function, calls, public, source.store)
+
+
+def _read_limit(
+    source: ProblemSource, harness: Harness, name: str, own: float | None
+) -> float | None:
+    is_ignored = harness.ignores_text_limits and isinstance(source.row.fields.get(name), str)
+    return limits.read_limit(source.row, name, may_ignore=is_ignored or own is not None)
 
 
 def _find_function(row: Row, records: Sequence[dict[str, Any]], pairs: Pairs) -> str:

@@ -17,7 +17,7 @@ from accord.grader.formats.fields import Row
 from accord.grader.formats.layouts import find_layout
 from accord.grader.formats.pairs import has_outputs
 from accord.grader.formats.sources import ProblemSource
-from accord.grader.options import ReadOptions
+from accord.grader.options import ReadOptions, TaskOptions
 from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags, add_own_tags
 from accord.grader.tasks.contents import ContentStore
 from accord.grader.tasks.kinds.base import Tests, read_language
@@ -32,6 +32,7 @@ _CODECONTESTS_PYTHON = (3, "PYTHON3")
 
 
 def build_read_options(
+    task: TaskOptions,
     checkers: str | os.PathLike[str] | None,
     compare: str | Mapping[str, Any] | None,
     language: str | None,
@@ -47,6 +48,7 @@ def build_read_options(
     except DataError as error:
         raise ValueError(str(error)) from error
     return ReadOptions(
+        task=task,
         checkers=None if checkers is None else Path(checkers).absolute(),
         compare={} if compare is None else parse_compare_option(compare),
         language=language or "",

@@ -15,7 +15,7 @@ from accord.grader import Grader
 from accord.grader.errors import DataError, MissingField
 from accord.grader.formats.fields import Row
 from accord.grader.formats.problems import read_problem
-from accord.grader.options import ReadOptions
+from accord.grader.options import ReadOptions, TaskOptions
 from accord.grader.tasks.contents import ContentStore
 from accord.grader.tasks.splitting import split_scripts
 from tests.support.datasets import codeforces_problem
@@ -119,6 +119,7 @@ def test_changed_arguments_reach_only_a_test_that_expects_them(test, write_back)
         ({"public_tests": [CASE], "tests": STDIN}, "could be public_tests or tests"),
         ({"test": "print(f() == 1)"}, "no assertion"),
         ({"tests": f"[{'1' * 300_000}]"}, "digits"),
+        ({**STDIN, "time_limit_ms": -1}, "cannot be a limit"),
         ({"tests": [{"input": "1"}]}, "needs an input and an output"),
         ({"tests": [{**CASE, "points": 5}]}, "cannot have points"),
         ({"tests": [{"test": "assert f()", "points": 5}]}, "unknown field"),
@@ -159,11 +160,31 @@ def test_a_row_with_two_layouts_is_refused():
     ("row", "seconds", "memory_mib"),
     [
         ({**CODEFORCES, "time_limit": 0.5, "memory_limit": 64.0}, 0.5, 96),
-        ({"test_cases": [CASE], "time_limit": 2000, "memory_limit": 256}, 2, 288),
+        (
+            {"test_cases": [CASE], "time_limit": 400, "memory_limit": 8, "true_positive_rate": 1},
+            0.4,
+            40,
+        ),
+        ({**STDIN, "time_limit_ms": 400, "memory_limit_kb": 1024, "time_limit": "0.4 s"}, 0.4, 33),
+        ({**STDIN, "time_limit_seconds": 120, "memory_limit_bytes": 1 << 20}, 120, 33),
+        (
+            {
+                "public_tests": [CASE],
+                "time_limit": {"seconds": 1, "nanos": 5e8},
+                "memory_limit_bytes": 0,
+            },
+            1.5,
+            1024,
+        ),
+        (
+            {"verification_info": {"test_cases": [CASE]}, "metadata": {"time_limit": "2 seconds"}},
+            6,
+            1024,
+        ),
         ({"input_output": STDIN, "time_limit": "2 seconds", "memory_limit": "1 GB"}, 4, 1024),
         ({"verifier_metadata": {"unit_tests": STDIN}}, 10, 1024),
         (
-            {**STDIN, "time_limit": {"seconds": None}, "memory_limit": [1], "input_mode": "stdio"},
+            {**STDIN, "time_limit": {"seconds": None}, "input_mode": "stdio"},
             6,
             1024,
         ),
@@ -172,6 +193,25 @@ def test_a_row_with_two_layouts_is_refused():
 def test_a_rows_own_limits_hold_unless_its_harness_ignores_them(row, seconds, memory_mib):
     tests = read(row).tests
     assert (tests.seconds, tests.memory_bytes >> 20) == (seconds, memory_mib)
+
+
+@pytest.mark.parametrize("value", [2, 400, 2000, "2 seconds"])
+@pytest.mark.parametrize(("name", "option"), [("time_limit", "wall"), ("memory_limit", "memory")])
+def test_a_limit_without_a_unit_is_refused_unless_an_option_replaces_it(name, option, value):
+    row = {**STDIN, name: value}
+    with pytest.raises(MissingField, match=f"--field ROLE={name}.*--{option} "):
+        read(row)
+
+    options = ReadOptions(task=TaskOptions(**{option: 1}))  # type: ignore[arg-type]  # either limit
+    assert (
+        read_problem(Row(row, {}), ContentStore(lambda _: {}), options).tests == read(STDIN).tests
+    )
+
+
+def test_a_role_gives_a_limit_its_unit_or_says_that_there_is_none():
+    row = {**STDIN, "time_limit": 400}
+    assert read(row, time_limit_ms="time_limit").tests.seconds == 0.4
+    assert read(row, time_limit_ms=None).tests.seconds == 6
 
 
 @pytest.mark.parametrize(
