@@ -323,12 +323,18 @@ def _find_checker_flaw(outcomes: Mapping[str, SampleResult]) -> Decision | None:
         return Decision(DATA_ISOLATION, Flaw.WRONG_PASSES, reason)
 
     # A checker that is called with its files in the wrong order can crash on these, and accept others.
-    if all(outcome.verdict not in (Verdict.WRONG_ANSWER, Verdict.OK) for outcome in wrong.values()):
+    if not any(map(_is_deliberate, wrong.values())):
         return _cannot_run(
             "Its checker gives no verdict on wrong outputs, so it may expect other arguments: "
             + wrong[_EMPTY_OUTPUT].reason
         )
     return None
+
+
+def _is_deliberate(outcome: SampleResult) -> bool:
+    """Return whether a checker has judged an output, and not crashed on it."""
+    # With testlib and Kattis, a crash gives no verdict. With the other protocols, it is a format error.
+    return outcome.verdict == Verdict.WRONG_ANSWER or bool(outcome.max_points and outcome.verdict)
 
 
 def _correct_by_empty_program(

@@ -55,6 +55,14 @@ def test_a_poor_output_may_earn_points_but_no_output_more_than_all(scores, flaw)
     assert (decision and decision.flaw) == flaw
 
 
+def test_testlibs_format_error_is_a_verdict_and_no_crash():
+    outcomes = [
+        make_outcome(v, score=1, labels={"max_points": "1"})
+        for v in ("ok", "format_error", "format_error")
+    ]
+    assert _find_checker_flaw(dict(zip(TRIAL_NAMES, outcomes, strict=True))) is None
+
+
 def test_a_checker_is_tried_only_on_alterations_that_change_the_outputs():
     row = {"inputs": [""], "outputs": ["a b c"], "checker": "exit(0)"}
 
