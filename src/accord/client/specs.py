@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import re
+import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Unpack
@@ -24,8 +24,9 @@ def spec(source: Source | None = None, **options: Unpack[TaskOptions]) -> dict[s
     >>> spec(compile={"command": "make", "limits": {"wall": 9}}, execute={"command": "./a"}, args=["b"])
     {'compile': {'command': 'make', 'limits': {'wall': 9}}, 'execute': {'args': ['b'], 'command': './a'}}
     """
-    if isinstance(source, Path):
-        source = _name_file(source, options)
+    steps = (_wrap_command(options.get(name)) for name in ("compile", "execute"))
+    if isinstance(source, Path) and any(step.get("command") for step in steps):
+        source = {path_in_sandbox(source).as_posix(): source}
     fields: dict[str, Any] = {"source": _wrap_files(to_builtin(source)), **options}
     archive = _encode_zip(fields.pop("archive", None))
     fields = to_json_value(fields | {"data": _encode_zip(fields.get("data"))})
@@ -48,47 +49,16 @@ def spec(source: Source | None = None, **options: Unpack[TaskOptions]) -> dict[s
     return document
 
 
-def place_source(file: Path, compile_command: str, run_command: str) -> str:
-    """Return the path in the sandbox at which a user's own commands expect a source file.
+def path_in_sandbox(path: Path) -> Path:
+    """Return a local path relative to the current directory, or its last part if it is outside.
 
-    >>> [place_source(Path("src/q.c"), command, "./p") for command in ("cc src/*.c", "make", "cc q.c")]
-    ['src/q.c', 'src/q.c', 'q.c']
+    >>> [path_in_sandbox(Path(path)).as_posix() for path in ("./data/a.csv", "../other/b.csv")]
+    ['data/a.csv', 'b.csv']
     """
-    if file.anchor or ".." in file.parts:
-        return file.name
-    commands = f"{compile_command} {run_command}"
-    directory = re.escape(file.parts[0])
-    names_directory = file.as_posix() in commands or re.search(
-        rf"(?<![\w-]){directory}/|(cd|-m|-C|find) (\./)?{directory}\b", commands
-    )
-    names_file = _has_word(commands, file.name) or f"*{file.suffix}" in commands
-    # Such a command, like make, finds the file in its own way, as it does outside the sandbox.
-    is_build_tool = compile_command and run_command and not names_file
-    return file.as_posix() if names_directory or is_build_tool else file.name
-
-
-def _name_file(file: Path, options: TaskOptions) -> Source:
-    """Return a source with the file's own name, unless the commands need the language's usual one."""
-    compile_command = _read_command(options.get("compile"))
-    run_command = _read_command(options.get("execute"))
-    commands = f"{compile_command} {run_command}"
-    if _has_word(commands.lower(), f"main{file.suffix}") and not _has_word(commands, file.name):
-        return file
-    if _refers_to(commands, file) or (compile_command and run_command):
-        return {place_source(file, compile_command, run_command): file}
-    return file
-
-
-def _read_command(step: object) -> str:
-    return str(_wrap_command(step).get("command") or "")
-
-
-def _refers_to(commands: str, file: Path) -> bool:
-    return _has_word(commands, file.stem) or f"*{file.suffix}" in commands
-
-
-def _has_word(commands: str, word: str) -> bool:
-    return bool(re.search(rf"(?<![\w-]){re.escape(word)}(?!\w)", commands.replace("\\ ", " ")))
+    absolute = Path(os.path.abspath(path))  # noqa: PTH100  # a link keeps its own name
+    if absolute.is_relative_to(Path.cwd()):
+        return absolute.relative_to(Path.cwd())
+    return Path(absolute.name)
 
 
 def _wrap_files(source: object) -> object:

@@ -1,10 +1,11 @@
-"""A single source file has the name by which the user's own commands refer to it."""
+"""With the user's own commands, a source file keeps its relative path."""
 
 import hashlib
 import io
 from pathlib import Path
 
 import pytest
+from werkzeug.datastructures import FileStorage
 
 from accord.cli.errors import CliError
 from accord.cli.user.map import attach_argument_file, read_archive_checksums
@@ -12,42 +13,59 @@ from accord.cli.user.run import program_fields
 from accord.client import Client, spec
 from accord.core.model.errors import Invalid
 from accord.core.model.limits import DEFAULT_MAX_LIMITS
-from accord.gateway.api.intake.contents import FilePart
 from accord.gateway.api.intake.retries import apply_changes
 from accord.gateway.api.intake.task import expand_runnable
+from accord.gateway.api.intake.uploads import file_to_field_value
 
 
+def send_from_command_line(file, language, commands):
+    return spec(**program_fields(file, language, None, None, commands))
+
+
+def send_from_client(file, language, commands):
+    return spec(Path(file), language=language, **commands)
+
+
+def send_as_upload(file, language, commands):
+    upload = FileStorage(io.BytesIO(Path(file).read_bytes()), file)
+    return spec(language=language, **commands) | {"source": file_to_field_value(upload, "source")}
+
+
+SENDERS = [send_from_command_line, send_from_client, send_as_upload]
+
+
+@pytest.mark.parametrize("send", SENDERS)
 @pytest.mark.parametrize(
-    ("file", "commands", "names"),
+    ("file", "language", "commands", "names"),
     [
-        ("prog.c", {"compile": "gcc -o main prog.c"}, ["prog.c"]),
-        ("prog.c", {"compile": "make", "execute": "./main"}, ["prog.c"]),
-        ("n.c", {"compile": "gcc -o p ./main.c", "execute": "./p"}, ["main.c"]),
-        ("prog.c", {"execute": "./main < in"}, ["main.c"]),
-        ("src/prog.c", {"compile": "gcc src/prog.c"}, ["src/prog.c"]),
-        ("prog.c", {"compile": "make main", "execute": "./main"}, ["prog.c"]),
-        ("my prog.c", {"compile": r"gcc -o main my\ prog.c"}, ["my prog.c"]),
-        ("src/q.c", {"compile": "gcc -o p src/*.c", "execute": "./p"}, ["src/q.c"]),
-        ("src/q.c", {"compile": "cd src && gcc q.c"}, ["src/q.c"]),
-        ("src/q.c", {"compile": "make q", "execute": "./q"}, ["src/q.c"]),
-        ("src/job.py", {"execute": "python3 -m src.job"}, ["src/job.py"]),
-        ("src/job.py", {"execute": "python3 -m job"}, ["job.py"]),
-        ("test_job.py", {"execute": "pytest"}, ["test_job.py"]),
-        ("job.py", {"compile": "mypy job.py"}, ["job.py"]),
-        ("job.py", {"execute": "python3 main.py job.py"}, ["job.py", "main.py"]),
-        ("job.py", {"compile": "cpp job.py > main.py"}, ["job.py", "main.py"]),
-        ("Job.java", {"execute": "java Job"}, ["Job.java"]),
-        ("Job.java", {"execute": "java -Xss64m Main"}, ["Main.java"]),
-        ("job.unknown", {"execute": "cat job.unknown"}, ["job.unknown"]),
+        ("prog.c", "c", {"compile": "gcc -o p main.c", "execute": "./p"}, ["prog.c"]),
+        ("src/q.c", "c", {"compile": "gcc q.c"}, ["src/q.c"]),
+        ("test_a.py", "python", {"execute": "python3 -m unittest"}, ["test_a.py"]),
+        ("./src/../src/job.py", "python", {"execute": "python3 -m job"}, ["src/job.py"]),
+        ("../job.py", "python", {"execute": "python3 job.py"}, ["job.py"]),
+        ("src/job.unknown", None, {"execute": "cat src/*"}, ["src/job.unknown"]),
+        ("src/job.py", "python", {}, ["main.py"]),
+        # The default compile command finds the file, or else a copy.
+        ("src/prog.c", "c", {"execute": "./main 3"}, ["src/prog.c"]),
+        ("Job.java", "java", {"execute": "java Job"}, ["Job.java"]),
+        ("prog.go", "go", {"execute": "./main 3"}, ["prog.go"]),
+        ("src/prog.go", "go", {"execute": "./main 3"}, ["src/prog.go", "main.go"]),
+        ("prog.rs", "rust", {"execute": "./main 3"}, ["prog.rs", "main.rs"]),
+        ("prog.hs", "haskell", {"execute": "./main 3"}, ["prog.hs", "main.hs"]),
+        ("prog.c", "cpp", {"execute": "./main 3"}, ["prog.c", "main.cpp"]),
     ],
 )
-def test_the_command_line(file, commands, names, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    Path("src").mkdir()
-    Path(file).touch()
-    Path("in").touch()
-    fields = program_fields(file, None, None, None, commands, files=[Path("in")])
-    assert list(fields["source"]) == ["in", *names]
+def test_a_file_keeps_its_path(send, file, language, commands, names, tmp_path, monkeypatch):
+    (tmp_path / "project/src").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "project")
+    Path(file).write_text("1")
+
+    task = expand_runnable(send(file, language, commands), DEFAULT_MAX_LIMITS, "")
+
+    files = task["source"]["files"]
+    assert list(files) == names
+    for content in files.values():
+        assert (content.stream.read().decode() if send is send_as_upload else content) == "1"
 
 
 @pytest.fixture
@@ -122,51 +140,27 @@ def test_a_retry_does_not_guess_which_source_file_is_the_program(step):
         retry("job.py", own_command)
 
 
-@pytest.mark.usefixtures("project")
-def test_the_default_command_runs_the_file_that_the_compile_step_has_changed():
-    commands = {"compile": "sed -i s/a/b/ job.py"}
-    from_command_line = spec(**program_fields("job.py", None, None, None, commands))
-    upload = spec(language="python", compile=commands["compile"])
-    upload["source"] = FilePart(io.BytesIO(), "job.py")
-    for request in (from_command_line, upload):
-        task = expand_runnable(request, DEFAULT_MAX_LIMITS, "")
-        assert list(task["execute"]["command"]) == ["python3", "./job.py"]
-
-
-def test_an_upload():
+@pytest.mark.parametrize("change", ["new", {"files": {"prog.hs": "new"}}])
+def test_a_retry_also_changes_the_copy_that_is_compiled(change):
     request = {
-        "language": "python",
-        "source": FilePart(io.BytesIO(b"1"), "job.py"),
-        "compile": {"command": ["cpp", "job.py", "main.py"]},
+        "language": "haskell",
+        "source": {"files": {"prog.hs": "old", "main.hs": "old"}},
+        "compile": {},
+        "execute": {"command": "./main 3"},
     }
-    files = expand_runnable(request, DEFAULT_MAX_LIMITS, "")["source"]["files"]
-    assert {name: part.stream.read() for name, part in files.items()} == {
-        "job.py": b"1",
-        "main.py": b"1",
-    }
-
-
-@pytest.mark.parametrize(
-    ("file", "commands", "is_kept"),
-    [
-        ("job.py", {"execute": "python3 -m job"}, True),
-        ("src/q.c", {"compile": {"command": ["gcc", "src/q.c"]}}, True),
-        ("prog.c", {"compile": "make", "execute": "./p"}, True),
-        ("Job.java", {"compile": "javac *.java", "execute": "java Job"}, True),
-        ("prog.c", {"compile": "gcc -o prog main.c", "execute": "./prog"}, False),
-        ("job.py", {"execute": {"args": ["job"]}}, False),
-    ],
-)
-def test_a_path_in_the_python_client(file, commands, is_kept, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    Path("src").mkdir()
-    Path(file).write_text("1")
-    assert spec(Path(file), **commands)["source"] == ({"files": {file: "1"}} if is_kept else "1")
+    files = apply_changes(request, {"source": change})["source"]["files"]
+    assert files == {"prog.hs": "new", "main.hs": "new"}
 
 
 @pytest.mark.usefixtures("project")
-def test_a_file_in_another_directory_leaves_the_usual_name_to_the_source():
-    fields = program_fields(
-        "lib.c", None, None, None, {"compile": "cc main.c"}, files=[Path("old")]
-    )
-    assert fields["source"] == {"main.c": b"lib.c"}
+@pytest.mark.parametrize("send", SENDERS)
+def test_the_default_command_runs_the_file_that_the_compile_step_has_changed(send):
+    request = send("job.py", "python", {"compile": "sed -i s/a/b/ job.py"})
+    task = expand_runnable(request, DEFAULT_MAX_LIMITS, "")
+    assert list(task["execute"]["command"]) == ["python3", "./job.py"]
+
+
+@pytest.mark.usefixtures("project")
+def test_an_absolute_path_inside_the_current_directory_becomes_relative():
+    file = Path("old/main.c").absolute()
+    assert spec(file, execute="true")["source"] == {"files": {"old/main.c": "old/main.c"}}

@@ -16,6 +16,7 @@ from accord.cli.task_options import TaskFields, TaskOptions
 from accord.cli.user.run import detect_language, program_fields, read_file_or_stdin, with_files
 from accord.client import spec
 from accord.client.json_values import to_json_value
+from accord.client.specs import path_in_sandbox
 from accord.core.model.parameters import placeholder_names
 
 _BATCH_FIELDS = frozenset({"after", "on_finish"})
@@ -99,9 +100,8 @@ def _files_in_command(command: str, attached: Sequence[Path]) -> Iterator[Path]:
         ):
             continue
         if path.is_absolute() or ".." in path.parts:
-            print_error(
-                f"{path} is not sent. Add --file {path}, and write {path.name} in the command"
-            )
+            name = path_in_sandbox(path)
+            print_error(f"{path} is not sent. Add --file {path}, and write {name} in the command")
         elif path.is_dir():
             print_error(f"directory {path} is not sent. If the command needs it, add --file {path}")
         else:

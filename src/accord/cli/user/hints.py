@@ -12,6 +12,8 @@ import shlex
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from accord.client.specs import path_in_sandbox
+
 _MAX_SCANNED_CHARS = 8192
 _MISSING_FILE_PATTERN = re.compile(
     r"no such file|no module named|not found|cannot (find|load|open)|can't (locate|open)|"
@@ -74,7 +76,7 @@ def _suggest_files(errors: str, program: Path | None, sent: Sequence[Path]) -> s
                 f"only {source} is in the sandbox, not {path}. To send all files, run their "
                 f"directory: accord run {shlex.quote(str(source.parent))}"
             )
-        rename = f", and open it as {path.name}" if path.is_absolute() else ""
+        rename = f", and open it as {path_in_sandbox(path)}" if path.is_absolute() else ""
         return f"{path} is not in the sandbox. Add --file {shlex.quote(str(path))}{rename}"
     return None
 

@@ -53,7 +53,7 @@ from accord.client import (
     Unschedulable,
 )
 from accord.client.links import check_link
-from accord.client.specs import place_source
+from accord.client.specs import path_in_sandbox
 from accord.core.lifecycle.admission import normalize_path
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import (
@@ -308,7 +308,7 @@ def program_fields(
     fields: dict[str, Any] = {"args": args or (), **(language_fields(language) if language else {})}
     fields |= {"source": read_file_or_stdin(file)} if archive is None else {"archive": archive}
     if commands and archive is None and file != "-":
-        fields |= _name_source(Path(file), fields["source"], language, commands, files)
+        fields |= _name_source(Path(file), fields["source"], language, commands)
     fields["name"] = "" if file == "-" else Path(file).resolve().name
     if stdin is not None:
         fields["stdin"] = read_file_or_stdin(stdin)
@@ -316,23 +316,22 @@ def program_fields(
 
 
 def _name_source(
-    file: Path,
-    content: bytes,
-    language: str | None,
-    commands: Mapping[str, str],
-    extra_files: Sequence[Path],
+    file: Path, content: bytes, language: str | None, commands: Mapping[str, str]
 ) -> dict[str, Any]:
-    """Return the fields that put a single source file where the user's own commands expect it."""
-    compile_command = commands.get("compile", "")
-    run_command = commands.get("execute", "")
-    name = place_source(file, compile_command, run_command)
-    if language is None:
-        return {"source": {name: content}}
+    """Return the fields that give a source file its own path, where default commands also find it.
+
+    The server cannot do the latter once ``--file`` has added other files.
+    """
+    path = path_in_sandbox(file).as_posix()
+    fields: dict[str, Any] = {"source": {path: content}}
+    if language is None or commands.keys() == {"compile", "execute"}:
+        return fields
+
     preset = _find_preset(language)
-    names = preset.name_source(name, compile_command, run_command, _place_files(extra_files))
-    fields: dict[str, Any] = {"source": dict.fromkeys(names, content)}
-    if not run_command and preset.run_command(names) != preset.run:
-        fields["execute"] = preset.run_command(names)
+    if "execute" not in commands:
+        fields["execute"] = preset.run_command(path)
+    elif preset.compile and not preset.compiles_in_place(path):
+        fields["source"][preset.file] = content
     return fields
 
 
@@ -371,7 +370,7 @@ def with_files(fields: dict[str, Any], paths: Sequence[Path]) -> dict[str, Any]:
         if placed[name].read_bytes() != source[name]:
             raise path_conflict_error(placed[name], name)
     updated = dict(fields)
-    directories = {path: _path_in_sandbox(path) for path in paths if path.is_dir()}
+    directories = {path: path_in_sandbox(path) for path in paths if path.is_dir()}
     # Do not add to the program's archive: its files may be inside a top directory, which is
     # stripped.
     if directories and "archive" not in fields:
@@ -385,7 +384,7 @@ def _place_files(paths: Sequence[Path]) -> dict[str, Path]:
     """Return the local files by their paths in the sandbox. Raises CliError if two need the same one."""
     placed: dict[str, Path] = {}
     for path in paths:
-        root = {path: _path_in_sandbox(path)}
+        root = {path: path_in_sandbox(path)}
         for file, destination in _walk_files(root) if path.is_dir() else root.items():
             name = destination.as_posix()
             if name in placed and placed[name].read_bytes() != file.read_bytes():
@@ -401,17 +400,6 @@ def path_conflict_error(file: Path, name: str) -> CliError:
         "sandbox. Rename it, or put it into a subdirectory of the current directory.",
         EXIT_USAGE,
     )
-
-
-def _path_in_sandbox(path: Path) -> Path:
-    """Map a local path into the working directory. Paths outside the current directory keep only their
-    name.
-
-    >>> str(_path_in_sandbox(Path("./data/a.csv"))), str(_path_in_sandbox(Path("../other/b.csv")))
-    ('data/a.csv', 'b.csv')
-    """
-    is_outside_cwd = path.anchor or ".." in path.parts
-    return Path(path.resolve().name) if is_outside_cwd else path
 
 
 def read_as_zip(path: Path) -> bytes | None:

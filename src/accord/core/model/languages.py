@@ -10,7 +10,7 @@ from __future__ import annotations
 import importlib.resources
 import re
 import tomllib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Annotated
 
 import msgspec
@@ -199,45 +199,26 @@ class Preset(_Table, frozen=True, kw_only=True):
             return self.compile_all
         return self.compile
 
-    def name_source(
-        self, name: str, compile_command: str, run_command: str, other_paths: Iterable[str] = ()
-    ) -> list[str]:
-        """Return the names in the sandbox of a single source file. An empty command is the default one.
+    def compiles_in_place(self, path: str) -> bool:
+        """Return whether the default compile command finds a program whose only source file is ``path``.
 
-        The file keeps its name, unless the commands need the language's usual one instead, or both.
-        ``other_paths`` are the task's other files, which the commands may mean by the usual name.
-
-        >>> c = PRESETS["c"]
-        >>> c.name_source("a.c", "make main", "./main"), c.name_source("a.c", "", "")
-        (['a.c'], ['main.c'])
+        >>> [PRESETS[name].compiles_in_place(f"src/a.{name}") for name in ("c", "go", "nim")]
+        [True, False, False]
         """
-        commands = f"{compile_command} {run_command}".replace("\\ ", " ")
-        words = set(re.findall(r"[\w./-]+", commands))
-        words |= {word.rpartition("/")[2] for word in words if word.endswith(self.suffixes)}
-        name_pattern = rf"(?<![\w.-]){re.escape(name)}(?!\w)"
-        is_named = re.search(name_pattern, commands) or name.rpartition(".")[0] in words
-        compiles_any_name = is_named and self.compile_all and name.endswith(self.suffixes)
-        means_other_file = any(
-            path.rpartition("/")[2] == self.file and path in commands for path in other_paths
-        )
-        needs_usual_name = (
-            (self.file in words and not means_other_file)
-            or (not run_command and self.file in " ".join(self.run) and not is_named)
-            or (not compile_command and self.compile and not compiles_any_name)
-        )
-        if not needs_usual_name:
-            return [name]
-        return [name, self.file] if is_named and name != self.file else [self.file]
+        # Rust starts from main.rs, and Go compiles only the working directory.
+        is_searched = self.name != "rust" and not (self.name == "go" and "/" in path)
+        has_suffix = path.endswith(self.suffixes)
+        return path == self.file or (bool(self.compile_all) and has_suffix and is_searched)
 
-    def run_command(self, names: Sequence[str]) -> tuple[str, ...]:
-        """Return the default run command for a source file with the names from ``name_source``.
+    def run_command(self, path: str) -> tuple[str, ...]:
+        """Return the default run command for a program whose source file is ``path``.
 
-        >>> PRESETS["python"].run_command(["job.py"])
+        >>> PRESETS["python"].run_command("job.py")
         ('python3', './job.py')
         """
-        if self.file in names:
+        if path == self.file:
             return self.run
-        return tuple(word.replace(self.file, f"./{names[0]}") for word in self.run)
+        return tuple(word.replace(self.file, f"./{path}") for word in self.run)
 
     def missing_file(self, files: Iterable[str]) -> str:
         """Return the name or glob of a required file that is not among ``files``, or an empty string."""

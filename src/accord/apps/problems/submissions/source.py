@@ -38,7 +38,7 @@ def adapt_source(document: dict[str, Any], version: ProblemVersion) -> tuple[dic
     if not isinstance(language, str):
         return document, ""
     preset = find_language(language)[0]
-    name = source.name if isinstance(source, FilePart) else ""
+    name = source.name.rpartition("/")[2] if isinstance(source, FilePart) else ""
     if isinstance(source, dict) and not is_content(source):
         files = source.get("files", {})
         if isinstance(files, dict) and len(files) == 1 and source.keys() == {"files"}:

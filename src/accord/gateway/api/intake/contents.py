@@ -244,6 +244,7 @@ class FilePart(msgspec.Struct, frozen=True):
     stream: IO[bytes]
     """The file's content, positioned at the start."""
     name: str = ""
+    """The relative path that the upload gives as its file name, if any."""
 
 
 class ContentLoader:

@@ -529,16 +529,19 @@ def expand_runnable(
     if language is None and document.get("protocol") == PYTHON_PROTOCOL:
         run_command = PYTHON_COMMAND
     source = expanded.get("source")
-    commands = _read_command_text(expanded.get("compile")), _read_command_text(step)
-    if language and isinstance(source, FilePart) and source.name and any(commands):
-        names = language.name_source(source.name, *commands)
-        source = {"files": _copy_upload(source, names)}
-        run_command = language.run_command(names)
+    has_own_compile = bool(_as_dict(expanded.get("compile")).get("command"))
+    has_own_command = has_own_compile or bool(step.get("command"))
+    if isinstance(source, FilePart) and source.name and has_own_command:
+        source = {"files": {source.name: source}}
     if isinstance(source, dict) and isinstance(files := source.get("files"), dict):
-        source = expanded["source"] = {
-            **source,
-            "files": normalize_paths(files, f"{field_prefix}source.files"),
-        }
+        files = normalize_paths(files, f"{field_prefix}source.files")
+        if language and has_own_command and len(files) == 1 and not source.get("zip"):
+            # The file keeps its path, and a step with the default command must still find it.
+            ((path, content),) = files.items()
+            run_command = language.run_command(path)
+            if language.compile and not (has_own_compile or language.compiles_in_place(path)):
+                files[language.file] = _copy_content(content)
+        source = expanded["source"] = {**source, "files": files}
     expanded["execute"] = _fill_step_defaults(
         {**step, **top_level},
         run_command,
@@ -566,18 +569,13 @@ def expand_runnable(
     return expanded
 
 
-def _read_command_text(step: object) -> str:
-    """Return the command and arguments of a step that is not validated yet, or "" if it has no command."""
-    fields = _as_dict(step)
-    return f"{fields['command']} {fields.get('args', '')}" if fields.get("command") else ""
-
-
-def _copy_upload(part: FilePart, names: list[str]) -> dict[str, FilePart]:
-    """Return an upload under each name. Each needs a stream of its own."""
-    if len(names) == 1:
-        return {names[0]: part}
-    content = part.stream.read()
-    return {name: FilePart(io.BytesIO(content)) for name in names}
+def _copy_content(content: object) -> object:
+    """Return a content that can be loaded beside the original. An upload needs a stream of its own."""
+    if not isinstance(content, FilePart):
+        return content
+    copy = FilePart(io.BytesIO(content.stream.read()))
+    content.stream.seek(0)
+    return copy
 
 
 def _resolve_language(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from contextlib import closing
 from typing import Any
 
@@ -142,7 +143,9 @@ def _set_dotted_field(document: dict[str, Any], name: str, value: str) -> None:
 
 def file_to_field_value(file: FileStorage, name: str) -> object:
     """Return an uploaded file as the value of the field ``name``. A source is checked for being a zip."""
-    part = FilePart(file.stream, (file.filename or "").rpartition("/")[2])
+    path = posixpath.normpath(file.filename) if file.filename else ""
+    is_outside = path.startswith(("/", "../"))
+    part = FilePart(file.stream, posixpath.basename(path) if is_outside else path)
     return {"zip": part} if name == "source" and _is_zip(file) else part
 
 
