@@ -148,6 +148,11 @@ def test_arguments_reach_the_program_as_they_are(server):
     assert json.loads(result.stdout) == ["a b", "--x", "ü$(id)"]
 
 
+def test_a_simple_command_gets_the_arguments_appended(server):
+    result = run(server, "", "--execute", "printf '[%s]' . # comment", "--", "a b", "$1")
+    assert result.stdout == b"[.][a b][$1]"
+
+
 def test_running_command_shows_no_token_in_the_process_list(server, tmp_path):
     created = accord(None, "token", "create", "--user", "listed", "--data", str(server.data))
     token = created.stdout.decode().strip()

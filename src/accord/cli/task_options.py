@@ -127,7 +127,8 @@ _CUSTOM_OPTIONS: Mapping[str, Any] = {
         str | None,
         Option(
             metavar="COMMAND",
-            help='A bash script that runs the program. The arguments are in "$@". '
+            help="A bash script that runs the program. A single command gets the arguments "
+            'appended. Any other script has them in "$@". '
             "Default: from the language.",
         ),
     ],

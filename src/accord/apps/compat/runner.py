@@ -19,6 +19,7 @@ from accord.core.model.languages import (
     Preset,
 )
 from accord.core.model.limits import Limits
+from accord.core.model.scripts import forward_arguments
 from accord.executor.toolchains import add_runtime_flags
 from accord.gateway.api.languages import current_installations, find_language
 
@@ -77,7 +78,9 @@ class Runner(msgspec.Struct, frozen=True, kw_only=True):
         """Return a runner whose run command is a bash script, which gets this runner's command as
         ``"$@"``.
         """
-        command = ("bash", "-c", self.run, "accord") if isinstance(self.run, str) else self.run
+        command = self.run
+        if isinstance(command, str):
+            command = ("bash", "-c", forward_arguments(command), "accord")
         # Add flags such as Java's heap size now. The executor adds them only to the outermost
         # command, which will be bash.
         command = add_runtime_flags(command, msgspec.convert(limits, Limits))

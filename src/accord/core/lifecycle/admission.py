@@ -31,6 +31,7 @@ from accord.core.model.languages import PRESETS, Preset
 from accord.core.model.limits import MIN_LIMITS, Limits, format_limit
 from accord.core.model.parameters import ListAxis, format_value
 from accord.core.model.result import Content, inline_content
+from accord.core.model.scripts import check_takes_arguments
 from accord.core.model.serialization import check_constraints, encode
 from accord.core.model.spec import (
     MAX_INLINE_CASES,
@@ -343,6 +344,8 @@ def _check_step(step: Step, caps: Limits, field: str) -> None:
         secrets_fit = len(secrets_of(step)) <= _MAX_SECRETS_PER_STEP
         _require(secrets_fit, f"{field}.env", f"takes at most {_MAX_SECRETS_PER_STEP} secrets")
     check_caps(step.limits, caps, f"{field}.")
+    if step.args:
+        check_takes_arguments(step.command, f"{field}.command")
 
 
 def _check_command_size(size: int, field: str) -> None:
@@ -644,6 +647,16 @@ def _check_checker(program: Runnable, caps: Limits, field_prefix: str) -> None:
                 f"No file may be in {RESULTS_DIR}/, because Accord puts the results there. Rename it.",
                 field=f"{field_prefix}source.files",
             )
+
+
+def check_case_arguments(spec: Spec) -> None:
+    """Raise Invalid if a script would lose the arguments that a test case has for it."""
+    if any(case.args for case in spec.cases):
+        check_takes_arguments(spec.execute.command, "execute.command")
+    if any(case.checker_args for case in spec.cases):
+        for field, checker in (("expected", spec.expected), ("interactor", spec.interactor)):
+            if isinstance(checker, Runnable):
+                check_takes_arguments(checker.execute.command, f"{field}.execute.command")
 
 
 def check_cases(cases: Sequence[Case], caps: Limits) -> None:

@@ -70,7 +70,9 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     command: str | tuple[str, ...]
     """A string is a bash script. A list is a program and its arguments, run without a shell."""
     args: tuple[str, ...] = ()
-    """Arguments that follow the command. A script must use them, as in ``./main "$@"``."""
+    """Arguments that follow the command. A script other than a single simple command must use them, as
+    in ``./main "$@" | sort``.
+    """
     env: Mapping[str, str | Secret] = {}
     """Environment variables."""
     stdin: Content | None = None

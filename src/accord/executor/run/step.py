@@ -13,6 +13,7 @@ from threading import Event
 from accord.core.model.failures import VERDICT_BY_LIMIT, parse_exception_info
 from accord.core.model.masking import SecretMasker
 from accord.core.model.result import StepResult, Verdict
+from accord.core.model.scripts import forward_arguments
 from accord.core.model.spec import Step
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES
 from accord.executor.spool import OutputCapture
@@ -40,7 +41,8 @@ def build_argv(
     """Return a step's command line. ``prefix`` is a wrapper that runs it, and ``shell`` replaces bash."""
     argv: tuple[str, ...]
     if isinstance(step.command, str):
-        argv = (shell, "-c", step.command, "accord", *step.args)
+        script = forward_arguments(step.command) if step.args else step.command
+        argv = (shell, "-c", script, "accord", *step.args)
     elif step.command[0] == "bash":
         argv = (shell, *step.command[1:], *step.args)
     else:

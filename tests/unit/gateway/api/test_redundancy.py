@@ -107,6 +107,10 @@ steps = st.fixed_dictionaries(
         "env": st.dictionaries(st.from_regex(r"[A-Z]{1,5}", fullmatch=True), words, max_size=2),
         "stdin": st.none() | contents,
     }
+).map(
+    lambda step: (
+        step | {"command": f'{step["command"]} "$@"'} if isinstance(step["command"], str) else step
+    )
 )
 
 

@@ -255,25 +255,27 @@ def test_repeated_idempotency_key_returns_the_same_task(site: Site) -> None:
 
 
 @pytest.mark.parametrize("step", ["compile", "execute"])
-@pytest.mark.parametrize("script", ["./p source.txt", "./p $N < in", "for f in *; do ./p $f; done"])
-def test_arguments_that_a_script_would_drop_are_refused(
-    shared_site: Site, step: str, script: str
-) -> None:
-    document = {"execute": {"command": "true"}, step: {"command": script, "args": ["5"]}}
+def test_arguments_that_a_script_would_drop_are_refused(shared_site: Site, step: str) -> None:
+    document = {"execute": {"command": "true"}, step: {"command": "./p | sort", "args": ["5"]}}
     response = shared_site.post("/api/v1/tasks", json=document)
     assert (response.status_code, (response.json or {})["field"]) == (422, f"{step}.command")
 
 
 def test_arguments_of_a_test_case_that_a_script_would_drop_are_refused(shared_site: Site) -> None:
-    document = {"execute": {"command": "./p"}, "cases": [{}, {"args": ["5"]}]}
+    document = {"execute": {"command": "./p | sort"}, "cases": [{}, {"args": ["5"]}]}
     response = shared_site.post("/api/v1/tasks", json=document)
     assert (response.status_code, (response.json or {})["field"]) == (422, "execute.command")
 
 
-@pytest.mark.parametrize(
-    "command",
-    [["./p"], './p "$@"', "./p ${1:-3}", "for n; do ./p $n; done", ". run.sh", "getopts v flag"],
-)
+def test_arguments_that_a_checker_would_drop_are_refused(shared_site: Site) -> None:
+    checker = {"type": "program", "execute": {"command": "cd results && ./check"}}
+    document = {"execute": {"command": "true"}, "expected": checker}
+    document["cases"] = [{"checker_args": ["5"]}]
+    response = shared_site.post("/api/v1/tasks", json=document)
+    assert (response.json or {})["field"] == "expected.execute.command"
+
+
+@pytest.mark.parametrize("command", [["./p"], "./p", './p "$@" | sort'])
 def test_a_command_that_can_read_its_arguments_is_accepted(
     shared_site: Site, command: str | list[str]
 ) -> None:

@@ -36,6 +36,7 @@ from accord.core.grading.function_tests import (
 )
 from accord.core.lifecycle.admission import (
     active_preset,
+    check_case_arguments,
     check_cases,
     check_preset_file,
     check_task,
@@ -99,12 +100,6 @@ wall time.
 """
 _DEFAULT_REDUNDANCY = Redundancy()
 _MAX_REPLICAS = 100
-_ARGUMENT_USE_PATTERN = re.compile(
-    r"\$[@*#1-9]|\$\{[!#]?[@*#1-9]|\$\{!"  # $@, $1, ${#}, ${!name}
-    r"|BASH_ARG[CV]|(?<![^\s;&|(])(eval|getopts|source|\.)\s"
-    r"|\b(for|select)\s+\w+(\s*;|\s+do\b)"  # a loop without a list takes the arguments
-)
-"""The ways in which a bash script can read its arguments, also through a file that it includes."""
 
 replace = msgspec.structs.replace
 Document = dict[str, Any]
@@ -258,14 +253,14 @@ class TaskParser:
             is_default = self._settings.gateway.isolate_tests
             tester = apply_isolation_default(submission.interactor, is_default=is_default)
             submission = replace(submission, interactor=tester)
-        has_case_args = any(case.args for case in submission.cases)
+        check_case_arguments(submission)
         if len(submission.cases) > MAX_INLINE_CASES:
             submission = self._with_case_pack(submission, earlier_pack)
         requested_redundancy = document.get("redundancy")
         redundancy = fill_redundancy_defaults(
             submission, requested_redundancy if isinstance(requested_redundancy, dict) else {}
         )
-        new_task = self._validate(
+        return self._validate(
             NewTask(
                 user=self._user,
                 spec=_to_spec(
@@ -280,8 +275,6 @@ class TaskParser:
                 explicit=find_explicit_fields(document),
             )
         )
-        _check_arguments_are_used(new_task.spec, has_case_args=has_case_args)
-        return new_task
 
     def _list_presets(self) -> Mapping[str, Preset]:
         return self.blobs.installations.presets
@@ -343,20 +336,6 @@ class TaskParser:
                 field="priority",
             )
         return new_task
-
-
-def _check_arguments_are_used(spec: Spec, *, has_case_args: bool) -> None:
-    """Raise Invalid if a step is a script that cannot read the arguments that it gets."""
-    for name, step in (("compile", spec.compile), ("execute", spec.execute)):
-        if step is None or not isinstance(step.command, str):
-            continue
-        has_args = step.args or (has_case_args and name == "execute")
-        if has_args and not _ARGUMENT_USE_PATTERN.search(step.command):
-            raise Invalid(
-                f"The {name} command is a bash script that does not use its arguments. Submit it "
-                """with "$@" where they belong, as in './main "$@"'.""",
-                field=f"{name}.command",
-            )
 
 
 def _check_main_file_in_zip(

@@ -156,6 +156,17 @@ def test_case_without_expected_output_is_rejected(auth_site: Site, people: dict[
     assert (response.json or {})["field"] == "groups.0.cases.1.expected"
 
 
+@pytest.mark.parametrize(("command", "status"), [("python3 -O main.py", 201), ("a && b", 422)])
+def test_a_command_must_take_the_arguments_of_the_test_cases(
+    auth_site: Site, people: dict[str, str], command: str, status: int
+) -> None:
+    groups = [{"cases": [{"args": ["x"], "expected": "1"}]}]
+    problem = {"groups": groups, "commands": {"python": command}}
+    response = auth_site.call("PUT", f"{PROBLEMS}/sum", json=problem, token=people["tina"])
+    assert response.status_code == status
+    assert status == 201 or (response.json or {})["field"] == "commands.python"
+
+
 def test_the_problem_decides_all_but_the_program(auth_site: Site, people: dict[str, str]) -> None:
     assign(auth_site, people["tina"], max_attempts=1)
     put_problem(auth_site, people["tina"], languages=["python"], limits={"wall": 2})

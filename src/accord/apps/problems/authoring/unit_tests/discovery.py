@@ -24,6 +24,7 @@ from accord.apps.problems.authoring.verification import Verifier
 from accord.apps.problems.model.unit_tests import REPORT_FILE
 from accord.client import Invalid
 from accord.core.grading.function_tests import HELPERS_PATH
+from accord.core.model.scripts import mentions_arguments
 
 _PROGRAMS_DIR = Path(__file__).with_name("programs")
 _PYTEST_DRIVER = "accord_pytest.py"
@@ -184,9 +185,12 @@ def _build_groups(reported: Sequence[JunitTest], tests: UnitTests) -> list[Docum
         for name in _select(names, pattern, "points")
     }
 
+    # A command of the teacher's may also run all tests each time.
+    selects_test = tests.framework == "junit" or mentions_arguments(tests.command)
+
     def build_case(test: JunitTest) -> Document:
         case = {"name": test.name[-_MAX_NAME_CHARS:], "points": points.get(test.name, 1.0)}
-        arguments = [] if tests.framework == "pytest" else [test.class_name, test.own_name]
+        arguments = [test.class_name, test.own_name] if selects_test else []
         return case | {"args": arguments, "checker_args": [test.name]}
 
     visible_cases = [build_case(test) for test in reported if test.name in visible]
