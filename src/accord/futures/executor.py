@@ -29,7 +29,7 @@ from accord.client import new_idempotency_key
 from accord.client.options import EnvValue
 from accord.client.waiting import ExplainingClient
 from accord.futures.cache import CACHE_LABEL, ResultCache
-from accord.futures.calls import PickledCall, RemoteFuture
+from accord.futures.calls import FileNotShared, PickledCall, RemoteFuture
 from accord.futures.dispatcher import Dispatcher
 from accord.futures.fingerprint import fingerprint, hash_parts
 from accord.futures.grouping import Grouper
@@ -242,7 +242,11 @@ class Executor(futures.Executor):
             payload = pickler.dump(function)
             arguments = pickler.dump_arguments(args, kwargs)
             template = self._templates.build(pickler.needs.modules)
-            template = self._refresher.choose_template(template, now_ns)
+            template = self._refresher.choose_template(template, future, now_ns)
+            for directory in pickler.needs.joblib_caches:
+                if problem := template.project.explain_unsent_cache(directory):
+                    raise FileNotShared(problem)
+
             name = _name_function(function)
             shown = [
                 *map(wire.summarize, args),

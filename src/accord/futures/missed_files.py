@@ -12,6 +12,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
+from accord.futures import joblib_cache
 from accord.futures.calls import PickledCall
 from accord.futures.project import to_local
 from accord.futures.worker import plain, wire
@@ -68,6 +69,8 @@ def explain_missed_files(call: PickledCall, record: wire.CallRecord) -> str:
     project = call.template.project
     for portable in record.get("reads", ()):
         path = Path(to_local(portable))
+        if joblib_cache.find_function_dir(path):
+            continue
         with suppress(OSError):  # the file has just been deleted
             if path in project.files and project.has_changed(path) and _predates(path, call):
                 return f"The call read an old version of {path}. Create a new Executor to send it."
@@ -78,11 +81,24 @@ def list_deleted_paths(call: PickledCall, record: wire.CallRecord) -> list[Path]
     """Return the paths that a call has read or found, but that the caller no longer has."""
     project = call.template.project
     paths = (Path(to_local(name)) for name in (*record.get("reads", ()), *record.get("found", ())))
-    return [
+    deleted = {
         path
         for path in paths
         if (path in project.files or path in project.directories) and not os.path.lexists(path)
-    ]
+    }
+    return sorted(drop_cleared_results(deleted, record))
+
+
+def drop_cleared_results(paths: set[Path], record: wire.CallRecord) -> set[Path]:
+    """Return the paths except those of a joblib function whose code the call has stored.
+
+    The call has deleted that function's results, so its outcome does not depend on them.
+    """
+    written = (Path(to_local(name)) for name, _, _ in record.get("files", ()))
+    cleared = {path.parent for path in written if path.name == wire.JOBLIB_CODE_FILE}
+    if not cleared:
+        return paths
+    return {path for path in paths if cleared.isdisjoint((path, *path.parents))}
 
 
 def explain_untrusted_reads(
@@ -142,6 +158,9 @@ def _explain_missed_path(call: PickledCall, path: Path, *, is_mirrored: bool) ->
     project = call.template.project
     if not _TOOL_NAMES.isdisjoint(path.parts):
         return ""
+    if joblib_cache.find_function_dir(path):
+        is_callers = path.exists() or joblib_cache.is_in_cache(path)
+        return project.explain_unsent_cache(path) if is_callers else ""
     if not is_mirrored and (path in project.files or path in project.directories):
         return (
             f"Accord sent {path}, but to another path. Pass the path as an argument, or make it "

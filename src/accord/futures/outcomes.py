@@ -29,6 +29,7 @@ from accord.futures.calls import (
     RemoteTraceback,
     TaskFailed,
 )
+from accord.futures.joblib_cache import delete_outdated_results, find_function_dir
 from accord.futures.missed_files import explain_missed_files, parse_reads
 from accord.futures.project import Project, to_local
 from accord.futures.worker import wire
@@ -193,7 +194,9 @@ class Deliverer:
         with self._lock:
             conflicts = [] if is_cached else self._register_deletions(record)
             notices = list(record.get("notices", ()))
-            for portable, how, data in record.get("files", ()):
+            # A cached function's new code comes first, because it deletes the results.
+            files = record.get("files", ())
+            for portable, how, data in sorted(files, key=_is_not_joblib_code):
                 path = Path(to_local(portable))
                 if (
                     is_cached
@@ -208,6 +211,8 @@ class Deliverer:
                     continue
                 base_checksum = record.get("base_checksums", {}).get(portable)
                 try:
+                    if path.name == wire.JOBLIB_CODE_FILE:
+                        delete_outdated_results(path, data)
                     if self._has_conflict(path, how, data, base_checksum):
                         copy = path.with_name(f"{path.stem}.{task_id}{path.suffix}")
                         conflicts.append(
@@ -244,7 +249,7 @@ class Deliverer:
         return conflicts
 
     def _has_conflict(self, path: Path, how: str, data: bytes, base_checksum: int | None) -> bool:
-        if how not in _DEPENDENT_WRITES or not path.exists():
+        if how not in _DEPENDENT_WRITES or not path.exists() or find_function_dir(path):
             return False
         if how == "initialize":
             return wire.read_checksum(path) != zlib.crc32(data)
@@ -293,11 +298,17 @@ def is_reusable(call: PickledCall, record: wire.CallRecord) -> bool:
     """Return whether a cached call found every file that it needed, and has lost none of its writes."""
     for portable, how, data in record.get("files", ()):
         path = Path(to_local(portable))
-        if how in _DEPENDENT_WRITES and _may_come_back(path, call.template.project):
+        is_dependent = how in _DEPENDENT_WRITES and not find_function_dir(path)
+        if is_dependent and _may_come_back(path, call.template.project):
             with suppress(OSError):  # a missing file is restored
                 if wire.read_checksum(path) != zlib.crc32(data):
                     return False
     return not (record.get("oversized") or explain_missed_files(call, record))
+
+
+def _is_not_joblib_code(file: tuple[str, str, bytes]) -> bool:
+    portable, _, _ = file
+    return not portable.endswith(f"/{wire.JOBLIB_CODE_FILE}")
 
 
 def _may_come_back(path: Path, project: Project) -> bool:

@@ -156,6 +156,8 @@ class Needs:
     main_names: set[str] = field(default_factory=set)
     blobs: dict[str, Blob] = field(default_factory=dict)
     inline_bytes: int = 0
+    joblib_caches: set[Path] = field(default_factory=set)
+    """The directories of the ``joblib.Memory`` objects that were pickled."""
 
 
 class CallPickler:
@@ -320,6 +322,8 @@ class _Pickler(SharedReducers):
             self._needs.modules.add(value.__name__)
         elif isinstance(value, type | FunctionType) and _is_named_in_main(value):
             self._needs.main_names.add(value.__qualname__)
+        elif type(value).__module__ == wire.JOBLIB_STORE_MODULE and hasattr(value, "location"):
+            self._needs.joblib_caches.add(Path(value.location))
         reduced = super().reducer_override(value)
         # Code that is pickled by value does not need the module that defines it.
         if reduced is NotImplemented and (callable(value) or is_importable(type(value))):

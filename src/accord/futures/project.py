@@ -27,6 +27,8 @@ from typing import TYPE_CHECKING, Any
 
 import cloudpickle
 
+from accord.futures import joblib_cache
+
 if TYPE_CHECKING:
     from pathspec import GitIgnoreSpec
 
@@ -352,6 +354,24 @@ class Project:
             "an argument or with Executor(files=...)."
         )
 
+    def explain_unsent_cache(self, path: Path) -> str:
+        """Return why calls cannot use the ``joblib.Memory`` that a path belongs to. Empty if they can."""
+        path = Path(os.path.normpath(self.cwd / path))
+        path = path if self.contains(path) else path.resolve()
+        nearest = next(p for p in (path, *path.parents) if p.exists())
+        if nearest in self.files or nearest in self.directories:
+            return ""
+
+        reason = self._find_skip_reason(nearest)
+        if not reason and self.contains(nearest):  # it is new, and the next scan finds it
+            return ""
+        return (
+            f"Calls cannot use the joblib.Memory with {nearest}, because Accord does not send it: "
+            f"{reason or 'it is outside the project'}. Put the cache into a directory of the project "
+            "that is neither hidden nor in your own .gitignore, as with Memory('cache'), or turn it off "
+            "with Memory(None)."
+        )
+
     def pack(self, excluded: Iterable[Path], secrets: Iterable[str]) -> Archive:
         """Return the archive, without the ``excluded`` files and those that contain credentials."""
         for path in excluded:
@@ -409,6 +429,8 @@ def _parse_rules(file: Path) -> GitIgnoreSpec:
     from pathspec import GitIgnoreSpec  # not at the top: sandboxes import this module without it
 
     lines = file.read_text("utf-8-sig", "replace").splitlines()
+    if lines[:2] == joblib_cache.GITIGNORE_LINES:
+        del lines[:2]
     valid: list[Any] = []
     for line in lines:
         with suppress(ValueError):  # Git skips a malformed pattern too

@@ -35,6 +35,13 @@ def test_gitignore_applies_as_in_git(tmp_path: Path) -> None:
     assert list_sent(tmp_path / "lab" / "out") == {"x"}
 
 
+def test_only_the_rule_that_joblib_has_written_is_skipped(tmp_path: Path) -> None:
+    by_joblib = "# Created by joblib automatically.\n*\n"
+    rules = {"cache/.gitignore": f"{by_joblib}private\n", "mine/.gitignore": "*\n"}
+    write(tmp_path, rules | dict.fromkeys(("cache/joblib/x", "cache/private", "mine/joblib/x"), ""))
+    assert list_sent(tmp_path) == {"cache/joblib/x"}
+
+
 def test_hidden_files_credentials_and_tools_are_never_sent(tmp_path: Path) -> None:
     key = "-----BEGIN " + "OPENSSH PRIVATE KEY-----\nb3Bl"
     names = ("tokenizer.py", ".env", ".aws/config", "id_rsa", "server.PEM", "conf/credentials.json")

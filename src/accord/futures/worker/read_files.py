@@ -18,7 +18,7 @@ from contextlib import suppress
 from types import FrameType
 from typing import Any
 
-from .wire import CallRecord, Listing, SandboxPath
+from .wire import JOBLIB_CODE_FILE, JOBLIB_STORE_MODULE, CallRecord, Listing, SandboxPath
 from .written_files import WrittenFiles
 
 _MAX_PATHS_PER_CALL = 1000
@@ -135,6 +135,8 @@ class ReadFiles:
         is_mirrored = path.startswith(self._root + "/")
         if not (is_own_code or is_mirrored) and _SYSTEM_PATH_PATTERN.match(f"{path}/"):
             return
+        if module == JOBLIB_STORE_MODULE and path.endswith(f"/{JOBLIB_CODE_FILE}") and not exists:
+            _add_bounded(self._missed, path)  # the caller may have a cache that it has not sent
         if not is_own_code and path.endswith((".py", ".pyc")):  # as for a traceback
             return
         if access == "stat":
@@ -198,7 +200,8 @@ class ReadFiles:
         if path.startswith(self._root + "/"):
             return path.removeprefix(self._root), True
         # Libraries keep their settings and caches in hidden directories of the home directory.
-        if path.startswith(self._home + "/") and not path.startswith(self._home + "/."):
+        is_hidden = path.startswith(self._home + "/.") and not path.endswith(f"/{JOBLIB_CODE_FILE}")
+        if path.startswith(self._home + "/") and not is_hidden:
             return "~" + path.removeprefix(self._home), False
         return path, False
 

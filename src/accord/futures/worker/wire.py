@@ -13,6 +13,9 @@ import zlib
 from pathlib import PurePath
 from typing import Any, TypedDict
 
+JOBLIB_STORE_MODULE = "joblib._store_backends"
+JOBLIB_CODE_FILE = "func_code.py"
+"""Where a ``joblib.Memory`` keeps the code of a cached function. It is read before any result."""
 PROJECT_DIR = "data"
 """The directory in the sandbox that mirrors the caller's file system: its /srv/lab/x.py is
 data/srv/lab/x.py.

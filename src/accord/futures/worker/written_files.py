@@ -14,7 +14,7 @@ from contextlib import suppress
 from stat import S_ISREG
 from typing import Any
 
-from .wire import CallRecord, read_checksum
+from .wire import JOBLIB_CODE_FILE, CallRecord, read_checksum
 
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 _MAX_NOTICES = 20
@@ -133,7 +133,12 @@ class WrittenFiles:
             and "/." not in path  # libraries keep caches in hidden directories
             and os.path.isfile(path)
         ]
+        # joblib deletes the results of a function that has changed, and so does the caller.
+        code_files = [path for path in opened if path.endswith(f"/{JOBLIB_CODE_FILE}")]
+        cleared = tuple(path.removesuffix(JOBLIB_CODE_FILE) for path in code_files)
         for path in sorted(before.keys() - self._known.keys()):
+            if path.startswith(cleared):
+                continue
             notices.append(f"deleted {os.path.relpath(path)}, but only in the sandbox")
             record.setdefault("deleted", []).append(path.removeprefix(self._root))
         for path, state in sorted(self._known.items()):
