@@ -402,8 +402,8 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     solution run in the program's process, where they can be cheated.
     """
     origins: tuple[str, ...] = ()
-    """The origins whose pages may call the API with a token (CORS), such as
-    ``https://editor.example.org``.
+    """The origins whose pages may call the API (CORS), such as ``https://editor.example.org``. They need a
+    token like any client. Without tokens, they may call only Judge0's and Piston's APIs.
     """
     debug: bool = True
     """Start the debug service: the same API for administrators, with more detail in its responses."""

@@ -141,6 +141,9 @@ def make_app(
             raise config_error(f"gateway.compat_apis: no installed app provides {name!r}.")
     for api in compat_apis.values():
         app.register_blueprint(api)
+    app.config["BROWSER_APIS"] = {
+        api.name for extension in extensions for api in extension.browser_apis
+    }
     disabled = compat_apis.keys() - settings.gateway.compat_apis
     app.before_request(partial(_reject_disabled_api, disabled))
     app.register_blueprint(metrics.blueprint)
@@ -259,6 +262,7 @@ def _make_base_app(app_class: type[T], settings: Settings) -> T:
         BOOTSTRAP_SERVE_LOCAL=True,
         EXTERNAL_URL="",  # for templates; the debug service is not published
         PUBLIC_BLUEPRINTS=set(),
+        BROWSER_APIS=set(),
         SEND_FILE_MAX_AGE_DEFAULT=300,
         OPENAPI_HTML_STRING=web.API_HOME_TEMPLATE,
         SWAGGER_HTML_STRING=web.API_BROWSER_TEMPLATE,

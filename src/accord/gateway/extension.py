@@ -62,6 +62,10 @@ class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     """Emulated APIs of other systems, such as Judge0. Each is served only if the setting
     ``gateway.compat_apis`` lists its name.
     """
+    browser_apis: Sequence[Blueprint] = ()
+    """Those of ``compat_apis`` that pages of ``gateway.origins`` may call as the original's clients do: with
+    its headers for a token, and without one if the server needs none.
+    """
     large_body_paths: Sequence[str] = ()
     """Paths whose clients cannot upload blobs, so a JSON body may have ``gateway.max_body_bytes``."""
     schemas: Mapping[type[msgspec.Struct], Mapping[str, Any]] = {}

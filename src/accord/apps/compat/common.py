@@ -31,13 +31,14 @@ from accord.core.scheduling.executor import (
     toolchain_language,
 )
 from accord.core.scheduling.matching import largest_memory_limit
+from accord.core.scheduling.pools import SHARED
 from accord.gateway.api.abandoned import (
     DISCONNECT_CHECK_SECONDS,
     cancel_unless_done,
     check_client_connected,
 )
 from accord.gateway.api.intake.uploads import idempotency_key, new_pending_blobs
-from accord.gateway.api.languages import current_installations
+from accord.gateway.api.languages import read_installations
 from accord.gateway.api.responses import read_content
 from accord.gateway.api.tasks import (
     MAX_WAIT_SECONDS,
@@ -50,6 +51,7 @@ from accord.gateway.http.auth import (
     acquire_upload_slot,
     current_caller,
     current_services,
+    is_anonymous,
     trade_upload_slot,
 )
 from accord.gateway.http.deliveries import evict_after_delivery
@@ -90,7 +92,7 @@ def submit_compat_task(api_name: str, document: Mapping[str, Any], key: str | No
 
 def _complete_submission(api_name: str, document: Mapping[str, Any]) -> dict[str, Any]:
     current_caller().require_role(Role.SUBMITTER)
-    if document.get("language") == "csharp" and _find_image(api_name):
+    if document.get("language") == "csharp" and find_image(api_name):
         # The language "csharp" requires Mono, but the image may have .NET instead.
         document = {**document, "language": None}
     elif _is_csharp_project(document) and "dotnet" in installed_versions(api_name):
@@ -217,7 +219,8 @@ def executor_infos() -> list[ExecutorInfo]:
     judicator = current_services().judicator
     executors = own_executors(judicator.executors())
     if any(executor.is_dedicated for executor in executors):
-        pool = judicator.pool_assignments().find_pool(current_caller().user)
+        assignments = judicator.pool_assignments()
+        pool = SHARED if is_anonymous() else assignments.find_pool(current_caller().user)
         executors = select_pool_executors(executors, pool) or executors
     return [executor.info for executor in executors]
 
@@ -227,10 +230,10 @@ def installed_versions(api_name: str) -> dict[str, list[str]]:
 
     Raises NotFound if the caller lacks the API's environment.
     """
-    if image := _find_image(api_name):
+    if image := find_image(api_name):
         toolchains = _probe_image(api_name, image)
     else:
-        installed = current_installations().toolchains
+        installed = read_installations().toolchains
         toolchains = [(t.name, t.version) for t in installed if not t.is_named_variant]
         toolchains += [item for info in executor_infos() for item in info.languages.items()]
     versions: dict[str, list[str]] = {}
@@ -241,9 +244,12 @@ def installed_versions(api_name: str) -> dict[str, list[str]]:
     return versions
 
 
-def _find_image(api_name: str) -> Image | None:
+def find_image(api_name: str) -> Image | None:
+    """Return the image in which an API's programs run, if it has one. Raises NotFound."""
     name = current_services().settings.gateway.compat_environment(api_name)
-    return new_pending_blobs(current_caller().user).environment(name).image if name else None
+    if not name or is_anonymous():  # each user has an environment of that name
+        return None
+    return new_pending_blobs(current_caller().user).environment(name).image
 
 
 def _probe_image(api_name: str, image: Image) -> list[tuple[str, str]]:

@@ -12,6 +12,7 @@ sandboxfusion.blueprint.register_blueprint(scalebox.blueprint)
 
 COMPAT = GatewayExtension(
     compat_apis=[sandboxfusion.blueprint, piston.blueprint, judge0.blueprint, mcp.blueprint],
+    browser_apis=[piston.blueprint, judge0.blueprint],
     large_body_paths=[
         *(path.decode() for path in SANDBOXFUSION_PATHS),
         *piston.EXECUTE_PATHS,

@@ -21,7 +21,7 @@ from accord.core.model.languages import (
 from accord.core.model.limits import Limits
 from accord.core.model.scripts import forward_arguments
 from accord.executor.toolchains import add_runtime_flags
-from accord.gateway.api.languages import current_installations, find_language
+from accord.gateway.api.languages import find_language, read_installations
 
 _SHELL_SYNTAX_PATTERN = re.compile(r"""["'$&*;<>|]""")
 MISSING_TOOL_EXIT_CODE = 127
@@ -90,7 +90,7 @@ class Runner(msgspec.Struct, frozen=True, kw_only=True):
 def iter_presets() -> Iterator[Preset]:
     """Yield the built-in languages, and then the server's other ones, which cost a remote call."""
     yield from PRESETS.values()
-    yield from (p for p in current_installations().presets.values() if p.name not in PRESETS)
+    yield from (p for p in read_installations().presets.values() if p.name not in PRESETS)
 
 
 def define_runner(preset: Preset, commands: ApiCommands, file: str | None = None) -> Runner:

@@ -125,9 +125,15 @@ class InstallationsOut(BaseModel):
 
 
 def current_installations() -> Installations:
-    """Return the server's installed toolchains. They are read once per request."""
+    """Return the server's installed toolchains. Raises Unauthenticated without a valid token."""
+    current_caller()
+    return read_installations()
+
+
+def read_installations() -> Installations:
+    """Return the server's installed toolchains, whoever asks. They are read once per request."""
     if "installations" not in g:
-        g.installations = new_pending_blobs(current_caller().user).installations
+        g.installations = current_services().judicator.list_toolchains()
     installations: Installations = g.installations
     return installations
 

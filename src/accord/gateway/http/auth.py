@@ -273,6 +273,11 @@ def current_caller() -> Caller:
     return caller
 
 
+def is_anonymous() -> bool:
+    """Return whether the current request needs a token, and carries none."""
+    return is_token_required(current_services().settings.gateway) and not request_secret()
+
+
 _LOCAL_ADMIN = Caller(user=LOCAL_USER, role=Role.ADMIN)
 
 
@@ -307,15 +312,28 @@ def request_secret() -> str | None:
 
 
 def _compat_api_secret(request: Request) -> str | None:
-    """Return the token as other services' clients send it: by Basic auth, in X-Auth-Token, or in
-    Authorization without a scheme.
-    """
-    if secret := request.headers.get("X-Auth-Token") or request.args.get("X-Auth-Token"):
-        # This header takes precedence: Basic credentials beside it are for a reverse proxy.
+    """Return the token as other services' clients send it, which includes Basic auth."""
+    # The others take precedence: Basic credentials beside them are for a reverse proxy.
+    if secret := explicit_compat_secret(request):
         return secret
     credentials = request.authorization
     if credentials is not None and credentials.type == "basic":
         return credentials.password or credentials.username
+    return None
+
+
+def explicit_compat_secret(request: Request) -> str | None:
+    """Return the token in X-Auth-Token, in X-RapidAPI-Key, or in Authorization without a scheme.
+
+    Unlike a cookie or Basic credentials, a browser never adds these by itself.
+    """
+    if secret := request.headers.get("X-Auth-Token") or request.args.get("X-Auth-Token"):
+        return secret
+    # Pages that were written for RapidAPI send some key even if the server needs none.
+    if key := request.headers.get("X-RapidAPI-Key"):
+        settings = unwrap_proxy(current_app).extensions["accord"].settings
+        if is_token_required(settings.gateway):
+            return key
     header = request.headers.get("Authorization", "")
     return header if header and " " not in header else None
 

@@ -3,6 +3,9 @@
 Browsers also send the sign-in cookie from pages on other ports, so a cookie authorizes a change only
 together with a header that names one of our pages. Without tokens, Host must be a loopback name (DNS
 rebinding), and Sec-Fetch-Site, Origin and Referer must not indicate another site.
+
+An origin in ``gateway.origins`` is exempt from the latter only for the APIs that are made for web pages. It
+never replaces a token.
 """
 
 from __future__ import annotations
@@ -15,18 +18,30 @@ from flask import Request
 
 from accord.config import GatewaySettings, is_loopback
 from accord.core.model.errors import Forbidden
-from accord.gateway.http.auth import bearer_token, is_token_required, uses_cookie_auth
+from accord.gateway.http.auth import (
+    bearer_token,
+    explicit_compat_secret,
+    is_token_required,
+    uses_cookie_auth,
+)
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 _ORIGIN_HEADERS = ("HTTP_ORIGIN", "HTTP_REFERER")
 """The WSGI keys of the headers in which browsers name the requesting page."""
 
 
-def check_csrf(request: Request, settings: GatewaySettings) -> None:
-    """Raise Forbidden if the request may have been forged by another website."""
+def check_csrf(request: Request, settings: GatewaySettings, *, is_browser_api: bool) -> None:
+    """Raise Forbidden if the request may have been forged by another website.
+
+    ``is_browser_api`` is true if the request is for one of an app's ``browser_apis``.
+    """
+    is_admitted = is_browser_api and has_named_origin(request, settings)
     if not is_token_required(settings):
         _check_host(request, settings.port)
-        _check_same_origin(request, settings)
+        if not is_admitted:
+            _check_same_origin(request, settings)
+    elif is_admitted and explicit_compat_secret(request):
+        return  # that token decides who the caller is, and the browser has not added it
     elif uses_cookie_auth() and request.method in SAFE_METHODS:
         # Check only the Origin header, because following a link from another site is legitimate.
         _check_same_origin(request, settings, "HTTP_ORIGIN")
@@ -35,6 +50,11 @@ def check_csrf(request: Request, settings: GatewaySettings) -> None:
         _require_origin_header(request)
     elif bearer_token(request) is None and request.method not in SAFE_METHODS:
         _check_same_origin(request, settings)
+
+
+def has_named_origin(request: Request, settings: GatewaySettings) -> bool:
+    """Return whether the request comes from a page of one of ``gateway.origins``."""
+    return request.environ.get("HTTP_ORIGIN") in settings.origins
 
 
 def _check_host(request: Request, port: int) -> None:
@@ -69,7 +89,8 @@ def _check_same_origin(request: Request, settings: GatewaySettings, *headers: st
     if is_cross_site:
         raise Forbidden(
             "This request comes from another website, so it is not allowed. "
-            "Open the page itself, or call the API with a token."
+            "Open the page itself, or call the API with a token. For a page that calls Judge0's or "
+            "Piston's API, the administrator must name its origin in gateway.origins."
         )
 
 

@@ -27,7 +27,7 @@ from accord.gateway.http.auth import (
     release_request_body,
     trade_upload_slot,
 )
-from accord.gateway.http.csrf import SAFE_METHODS, check_csrf
+from accord.gateway.http.csrf import SAFE_METHODS, check_csrf, has_named_origin
 from accord.gateway.http.fairness import refuse_if_overloaded
 from accord.gateway.http.parsing import (
     check_query,
@@ -66,10 +66,6 @@ _CONTENT_SECURITY_POLICY = (
 )
 _MAX_LOGGED_CHARS = 200
 _HTTP_METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
-_CORS_ALLOW_HEADERS = (
-    "Authorization, Content-Type, Idempotency-Key, Last-Event-ID, Range, "
-    "X-Auth-Token, MCP-Protocol-Version, Mcp-Method, Mcp-Name, Mcp-Session-Id"
-)
 _CORS_EXPOSE_HEADERS = (
     "Location, Retry-After, Content-Range, Accord-Warning, X-Accord-Task, X-Accord-Status, "
     "X-Accord-Isolation, Mcp-Session-Id"
@@ -94,9 +90,11 @@ def _before_request() -> None:
     unwrap_proxy(g).started = services.clock.monotonic()
     refuse_if_overloaded()
     check_before_status_request(current_request.endpoint, services)
-    is_public = current_request.blueprint in unwrap_proxy(current_app).config["PUBLIC_BLUEPRINTS"]
+    config = unwrap_proxy(current_app).config
+    is_public = current_request.blueprint in config["PUBLIC_BLUEPRINTS"]
     if not is_public:
-        check_csrf(current_request, services.settings.gateway)
+        is_browser_api = not config["BROWSER_APIS"].isdisjoint(current_request.blueprints)
+        check_csrf(current_request, services.settings.gateway, is_browser_api=is_browser_api)
     limit_body_size(current_request)
     check_query(current_request)
     if is_public or current_request.method in SAFE_METHODS:
@@ -202,12 +200,13 @@ def _add_security_headers(request: Request, response: Response) -> None:
 
 
 def _add_cors_headers(request: Request, response: Response, settings: GatewaySettings) -> None:
-    """Let the origins in the settings read the response. They must send a token: browsers omit the cookie."""
-    origin = request.environ.get("HTTP_ORIGIN")
-    if origin in settings.origins:
-        response.headers["Access-Control-Allow-Origin"] = str(origin)
+    """Let the origins in the settings read the response. Browsers omit the cookie for them."""
+    if has_named_origin(request, settings):
+        response.headers["Access-Control-Allow-Origin"] = request.headers["Origin"]
         response.headers["Access-Control-Allow-Methods"] = ", ".join(sorted(_HTTP_METHODS))
-        response.headers["Access-Control-Allow-Headers"] = _CORS_ALLOW_HEADERS
+        # Pages that were written for other services send those services' headers.
+        if requested := request.headers.get("Access-Control-Request-Headers"):
+            response.headers["Access-Control-Allow-Headers"] = requested
         response.headers["Access-Control-Expose-Headers"] = _CORS_EXPOSE_HEADERS
         response.headers["Access-Control-Max-Age"] = "600"
         response.headers["Vary"] = "Origin"

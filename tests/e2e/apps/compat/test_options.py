@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import base64
+import io
 import json
 import queue
 import threading
+import zipfile
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
@@ -51,6 +53,35 @@ def url(tmp_path_factory: pytest.TempPathFactory, receiver_url: str) -> Iterator
 
 def post(url: str, body: dict[str, Any]) -> Any:
     return urllib3.request("POST", url, json=body, timeout=60).json()
+
+
+def run_project(url: str, files: dict[str, str]) -> Any:
+    with zipfile.ZipFile(stream := io.BytesIO(), "w") as archive:
+        for name, text in files.items():
+            archive.writestr(name, text)
+    encoded = base64.b64encode(stream.getvalue()).decode()
+    return post(f"{url}/submissions?wait=true", {"language_id": 89, "additional_files": encoded})
+
+
+def test_a_multi_file_program_may_name_judge0s_compilers_by_path(url):
+    files = {
+        "run": "/usr/local/python-3.8.1/bin/python3 main.py; bin/more.sh",
+        "bin/more.sh": "#!/usr/local/bash-5.0/bin/bash\necho 43",
+        "main.py": "print(42)",
+    }
+    assert run_project(url, files)["stdout"] == "42\n43\n"
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "/usr/local/python-2.7.17/bin/python2 a.py",
+        "/usr/local/gcc-9.2.0/bin/gcc a.c; /usr/local/openjdk13/bin/javac A.java",
+    ],
+)
+def test_compilers_that_accord_cannot_provide_are_no_verdict(url, script):
+    (message,) = run_project(url, {"compile": script, "run": "true"})["additional_files"]
+    assert "without" in message
 
 
 def test_judge0_puts_the_submission_to_an_allowed_callback_url(url, receiver_url):

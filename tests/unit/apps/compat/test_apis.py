@@ -307,7 +307,7 @@ def test_overlong_or_malformed_command_line_is_rejected(opened: Site, line: str)
 
 
 def test_anonymous_clients_get_401(opened: Site) -> None:
-    for path in ("/languages", "/config_info", "/api/v2/runtimes"):
+    for path in ("/about", "/config_info", "/submissions/batch", "/api/v2/runtimes"):
         assert opened.get(path).status_code == 401
 
 

@@ -539,11 +539,12 @@ def test_the_token_reaches_no_log(auth_site: Site, caplog: pytest.LogCaptureFixt
 def test_cors_allows_configured_origins_with_a_token(tmp_path: Path) -> None:
     ours, other = "https://editor.example.org", "https://elsewhere.example.org"
     with open_site(tmp_path, tokens=True, origins=(ours,)) as site:
-        preflight = site.call("OPTIONS", "/api/v1/tasks", headers={"Origin": ours})
+        names = "Authorization, X-Auth-Token, Mcp-Method"
+        headers = {"Origin": ours, "Access-Control-Request-Headers": names}
+        preflight = site.call("OPTIONS", "/api/v1/tasks", headers=headers)
         assert preflight.status_code == 200
         assert preflight.headers["Access-Control-Allow-Origin"] == ours
-        for header in ("Authorization", "X-Auth-Token", "Mcp-Method"):
-            assert header in preflight.headers["Access-Control-Allow-Headers"]
+        assert preflight.headers["Access-Control-Allow-Headers"] == names
         token = site.token("ann", Role.SUBMITTER)
         document = {"execute": {"command": "true"}}
         created = site.post("/api/v1/tasks", json=document, token=token, headers={"Origin": ours})

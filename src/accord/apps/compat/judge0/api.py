@@ -37,12 +37,19 @@ from accord.apps.compat.judge0.outcomes import (
 from accord.apps.compat.judge0.results import ALL_FIELDS, UNLISTED_FIELDS, render_submission
 from accord.apps.compat.judge0.submissions import API_NAME, SubmissionInvalid
 from accord.core.model.errors import NotFound
+from accord.core.model.ids import TaskId
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.task import Task
 from accord.gateway.api.abandoned import cancel_unless_done
 from accord.gateway.api.responses import plain_json_response
-from accord.gateway.api.tasks import get_task, get_task_for_update
-from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.api.tasks import get_task
+from accord.gateway.http.auth import (
+    current_caller,
+    current_services,
+    is_anonymous,
+    is_token_required,
+)
+from accord.gateway.http.csrf import has_named_origin
 from accord.ports.judicator import TaskView
 
 _VERSION = "1.14.0"
@@ -255,7 +262,7 @@ def get_batch() -> Response:
     try:
         for index, token in enumerate(tokens):
             with contextlib.suppress(NotFound):
-                results[index] = _render(get_task(token), fields)
+                results[index] = _render(_get_submission(token), fields)
     except UnicodeDecodeError:
         return _error(_NOT_UTF8_MESSAGE.format("one or more submissions"))
     return plain_json_response({"submissions": results})
@@ -265,7 +272,7 @@ def get_batch() -> Response:
 def get(token: str) -> Response:
     """Return a submission."""
     try:
-        return plain_json_response(_render(get_task(token), _requested_fields()))
+        return plain_json_response(_render(_get_submission(token), _requested_fields()))
     except UnicodeDecodeError:
         return _error(_NOT_UTF8_MESSAGE.format("this submission"))
 
@@ -273,7 +280,7 @@ def get(token: str) -> Response:
 @_flavor.delete("/submissions/<token>")
 def delete(token: str) -> Response:
     """Delete a finished submission, and return it in base64."""
-    view = get_task_for_update(token)
+    view = _get_submission(token)  # the middleware has checked the role
     if not view.status.done and not view.unschedulable:
         status = _render(view, ("status",))["status"]
         return _error(
@@ -284,6 +291,22 @@ def delete(token: str) -> Response:
         cancel_unless_done(view.task)
     current_services().judicator.purge(view.task.id, current_caller().user)
     return plain_json_response(body)
+
+
+def _get_submission(token: str) -> TaskView:
+    """Return the task with this token. Raises NotFound.
+
+    Without tokens, every caller is the administrator. Another site's page must not read that user's
+    other tasks, or find submissions by a prefix of their IDs.
+    """
+    settings = current_services().settings.gateway
+    if is_token_required(settings) or not has_named_origin(request, settings):
+        return get_task(token)
+
+    view = current_services().judicator.get(TaskId(token), 0.0)
+    if view.task.labels.get("compat_api") != API_NAME:
+        raise NotFound
+    return view
 
 
 def _requested_fields() -> tuple[str, ...]:
@@ -302,10 +325,17 @@ def _render(view: TaskView, fields: tuple[str, ...]) -> dict[str, Any]:
 
 
 blueprint = Blueprint(API_NAME, __name__)
-blueprint.before_request(require_authentication)
 blueprint.register_blueprint(_flavor)
 blueprint.register_blueprint(_flavor, name="extra", url_prefix=_EXTRA_PREFIX)
 blueprint.register_blueprint(_flavor, name="combined", url_prefix=_COMBINED_PREFIX)
+
+
+@blueprint.before_request
+def _authenticate() -> None:
+    """Require a token, except for the languages, which Judge0's IDE reads without one."""
+    view = (request.endpoint or "").rpartition(".")[2]
+    if not (view in (languages.__name__, language.__name__) and is_anonymous()):
+        require_authentication()
 
 
 @blueprint.errorhandler(NotFound)

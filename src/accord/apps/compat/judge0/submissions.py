@@ -16,7 +16,8 @@ from flask import request
 from pydantic import BaseModel, Field, ValidationError
 from pydantic_core import ErrorDetails
 
-from accord.apps.compat.common import build_limits, submit_compat_task
+from accord.apps.compat.common import build_limits, find_image, submit_compat_task
+from accord.apps.compat.judge0.compiler_paths import adapt_scripts
 from accord.apps.compat.judge0.languages import (
     MULTI_FILE_ID,
     find_language,
@@ -174,6 +175,15 @@ def _task_document(submission: Judge0Submission) -> dict[str, Any]:
     document = runner.task_fields(files, limits, {})
     if submission.additional_files:
         document["source"]["zip"] = {"base64": _prepare_archive(submission.additional_files)}
+    # An image may well be Judge0's own, which has those paths.
+    if submission.language_id == MULTI_FILE_ID and not find_image(API_NAME):
+        archive = io.BytesIO(_decode(submission.additional_files, "additional_files"))
+        scripts = run_in_thread(lambda: adapt_scripts(archive))
+        document["language"] = scripts.language
+        document["source"]["files"] = {
+            path: {"base64": base64.b64encode(script).decode()}
+            for path, script in scripts.files.items()
+        }
     if runner.compile:
         document["compile"]["args"] = _split_arguments(submission, "compiler_options")
     if submission.expected_output is not None:
