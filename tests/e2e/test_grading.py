@@ -137,3 +137,24 @@ def test_many_cases_are_graded_and_failures_listed_first(server, tmp_path: Path)
         assert [case.name for case in client.cases(task.id)] == [str(n) for n in range(CASE_COUNT)]
         assert [case.name for case in client.cases(task.id, failed=True)] == [str(FAILING_CASE)]
         assert client.file(task.id, f"cases/{CASE_COUNT}/stdin") == b"%d\n" % (CASE_COUNT - 1)
+
+
+def test_a_test_case_can_expect_an_exit_code(client):
+    def run(*cases):
+        return client.run("echo usage; eval $1", language="bash", cases=list(cases))
+
+    right = {"args": ["exit 1"], "expected": "usage", "exit_code": 1}
+    task = run(right)
+    assert (task.status, task.exit_code, task.cases[0].exit_code) == ("success", 0, 1)
+
+    task = run(
+        right,
+        right | {"exit_code": 0},
+        right | {"exit_code": 2},
+        right | {"args": ["exit 0"]},
+        right | {"expected": "other"},
+        right | {"args": ["kill -HUP $$"]},
+    )
+    verdicts = ["ok", *["runtime_error"] * 2, *["wrong_answer"] * 2, "runtime_error"]
+    assert [case.verdict for case in task.cases] == verdicts
+    assert task.cases[3].feedback.message == "The exit code differs: expected 1, got 0."

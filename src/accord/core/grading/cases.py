@@ -106,6 +106,7 @@ def find_identical_cases(spec: Spec) -> list[list[int]]:
             case.limits,
             case.checker_args,
             case.args,
+            case.exit_code,
             case.unisolated,
             case.interface,
             case.write_back,
@@ -245,7 +246,10 @@ def combine_case_results(
     failures = (case.verdict for case in cases if case.verdict is not Verdict.OK)
     verdict = verdict or next(failures, Verdict.OK)
     deciding = deciding_case_index(cases, verdict)
-    deciding_step = StepResult(exit_code=0) if deciding is None else steps[deciding]
+    # A test case may expect another exit code than 0, but the task as a whole has then succeeded.
+    deciding_step = StepResult(exit_code=0)
+    if deciding is not None and verdict is not Verdict.OK:
+        deciding_step = steps[deciding]
     execute = StepResult(
         exit_code=deciding_step.exit_code,
         signal=deciding_step.signal,

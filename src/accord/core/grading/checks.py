@@ -137,6 +137,23 @@ def plan_checks(spec: Spec, points: float = 1.0) -> tuple[Check, ...]:
     return tuple(checks)
 
 
+def check_exit_code(step: StepResult, verdict: Verdict, expected: int) -> CheckResult:
+    """Return how a run has ended, given its verdict for an expected exit code of 0.
+
+    A limit or a signal fails the run, whichever code is expected.
+    """
+    if not expected or step.exit_code is None or step.limit:
+        return CheckResult(verdict)
+    if step.exit_code == expected:
+        return CheckResult(Verdict.OK)
+
+    feedback = Feedback(
+        check="exit_code",
+        message=f"The exit code differs: expected {expected}, got {step.exit_code}.",
+    )
+    return CheckResult(Verdict.RUNTIME_ERROR if step.exit_code else Verdict.WRONG_ANSWER, feedback)
+
+
 def group_by_checker(checks: Iterable[Check]) -> list[tuple[Check, ...]]:
     """Group consecutive built-in checks into one checker run. Each custom checker gets its own group."""
     numbers = itertools.count()

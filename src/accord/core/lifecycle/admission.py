@@ -659,6 +659,16 @@ def check_case_arguments(spec: Spec) -> None:
                 check_takes_arguments(checker.execute.command, f"{field}.execute.command")
 
 
+def check_exit_codes(spec: Spec) -> None:
+    """Raise Invalid if a test case expects an exit code that would not be checked."""
+    if spec.interactor is not None and any(case.exit_code for case in spec.cases):
+        raise Invalid(
+            "A test case cannot expect an exit code if an interactor or a function test decides its "
+            "verdict. Leave exit_code out.",
+            field="cases",
+        )
+
+
 def check_cases(cases: Sequence[Case], caps: Limits) -> None:
     """Validate a task's test cases. Raises Invalid, naming the field."""
     for number, case in enumerate(cases):

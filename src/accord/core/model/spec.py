@@ -381,6 +381,8 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     """Extra arguments for the program, appended to its own."""
     files: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
     """Files placed in the working directory for this test case, by relative path."""
+    exit_code: Annotated[int, constraint(minimum=0, maximum=255)] = 0
+    """The exit code with which the program must end. Its output is checked as usual."""
     unisolated: Annotated[str, constraint(maxLength=MAX_REASON_CHARS)] = ""
     """If set, the test code runs in the program's process, where the program can tamper with it.
     The value is the reason.

@@ -119,14 +119,16 @@ def judge(
     checker: CheckerRunner,
     *,
     points: float = 1.0,
+    exit_code: int = 0,
     hidden_index: int | None = None,
     overtime: float = 1.0,
     mode: TestMode = TestMode(),
 ) -> tuple[Result, CheckResult]:
     """Run the prepared program once and check it. Return its result, and what it earned of ``points``.
 
-    ``hidden_index`` is the test case's index if it is hidden. ``mode`` applies to a function test. The
-    streams stay in ``outputs``. Raises if the program or a checker cannot be run.
+    ``exit_code`` is the one that the program must end with. ``hidden_index`` is the test case's index if
+    it is hidden. ``mode`` applies to a function test. The streams stay in ``outputs``. Raises if the
+    program or a checker cannot be run.
     """
     execute = partial(
         runner.execute,
@@ -151,7 +153,7 @@ def judge(
             else runner.open_stdin(spec.execute.stdin, outputs.read)
         ) as stdin:
             step, verdict = execute(spec.execute, stdin=stdin)
-        check = CheckResult(verdict)
+        check = checks.check_exit_code(step, verdict, exit_code)
     files, dropped = runner.collect(outputs)
     requested = checks.plan_checks(spec, points)
     if (
@@ -348,6 +350,7 @@ def _run_passes(
                 outputs,
                 checker,
                 points=case.points,
+                exit_code=case.exit_code,
                 hidden_index=hidden_index,
                 overtime=_PROBLEM_OVERTIME if plan.is_problem else 1.0,
                 mode=mode,

@@ -47,7 +47,7 @@ def merged_result(*verdicts: Verdict, printed: bytes = b"") -> Result:
 
 @pytest.mark.parametrize(
     ("verdicts", "verdict", "exit_code"),
-    [((OK, OK), OK, 1), ((OK, SLOW, WRONG), SLOW, 1), ((WRONG, OK), WRONG, 0)],
+    [((OK, OK), OK, 0), ((OK, SLOW, WRONG), SLOW, 1), ((WRONG, OK), WRONG, 0)],
 )
 def test_first_failure_sets_the_verdict_and_times_add_up(verdicts, verdict, exit_code):
     result = merged_result(*verdicts)

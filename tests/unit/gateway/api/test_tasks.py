@@ -267,6 +267,12 @@ def test_arguments_of_a_test_case_that_a_script_would_drop_are_refused(shared_si
     assert (response.status_code, (response.json or {})["field"]) == (422, "execute.command")
 
 
+def test_an_exit_code_that_would_not_be_checked_is_refused(shared_site: Site) -> None:
+    cases = [{"test": "assert f()", "exit_code": 1}]
+    document = {"language": "python", "source": "1", "cases": cases}
+    assert "Leave exit_code out" in shared_site.post("/api/v1/tasks", json=document).text
+
+
 def test_arguments_that_a_checker_would_drop_are_refused(shared_site: Site) -> None:
     checker = {"type": "program", "execute": {"command": "cd results && ./check"}}
     document = {"execute": {"command": "true"}, "expected": checker}

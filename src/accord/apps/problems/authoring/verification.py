@@ -131,7 +131,10 @@ class Verifier:
         if not outputs or (isinstance(rule, Mapping) and rule.get("file")):
             return []
         self._report("Checking the model answers")
-        cases = [{**o.case, "args": [], "files": {_OUTPUT_FILE: o.output}} for o in outputs]
+        cases = [
+            {**o.case, "args": [], "exit_code": 0, "files": {_OUTPUT_FILE: o.output}}
+            for o in outputs
+        ]
         problem = {k: v for k, v in self._problem.items() if k in _OUTPUT_CHECK_FIELDS}
         group = {"cases": cases, "points": 0}  # so that any score is allowed
         problem |= self._resolve_files({"groups": [group]})

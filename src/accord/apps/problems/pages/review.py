@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import shlex
 import zipfile
 import zlib
 from collections.abc import Iterator
@@ -221,7 +222,11 @@ def _describe_case(pack: PackReader, index: int) -> tuple[str, dict[str, str]]:
     """Return a test case's name, and the beginnings of its inputs and expected output by their heading."""
     case = pack.tests.cases[index]
     contents = {"Input": case.stdin, "Test": case.test, "Expected output": case.expected}
-    texts = {"Arguments": " ".join(case.args), "Input files": "\n".join(case.files)}
+    texts = {
+        "Arguments": shlex.join(case.args),
+        "Input files": "\n".join(case.files),
+        "Expected exit code": str(case.exit_code or ""),
+    }
     for heading, content in contents.items():
         if content:
             data = pack.read_range(content, 0, _MAX_PREVIEW_BYTES)

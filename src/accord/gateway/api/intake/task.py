@@ -38,6 +38,7 @@ from accord.core.lifecycle.admission import (
     active_preset,
     check_case_arguments,
     check_cases,
+    check_exit_codes,
     check_preset_file,
     check_task,
     normalize_paths,
@@ -254,6 +255,7 @@ class TaskParser:
             tester = apply_isolation_default(submission.interactor, is_default=is_default)
             submission = replace(submission, interactor=tester)
         check_case_arguments(submission)
+        check_exit_codes(submission)
         if len(submission.cases) > MAX_INLINE_CASES:
             submission = self._with_case_pack(submission, earlier_pack)
         requested_redundancy = document.get("redundancy")
