@@ -583,8 +583,14 @@ class Sample(TypedDict):
     """A sample test case."""
 
     name: str
+    args: list[str]
+    """The program's arguments."""
+    files: dict[str, str | None]
+    """The text of each file in the working directory, by path. None if it is too large to show."""
     stdin: str | None
     expected: str | None
+    exit_code: int
+    """The exit code with which the program must end."""
 
 
 class Group(TypedDict):

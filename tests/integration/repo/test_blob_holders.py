@@ -24,7 +24,7 @@ from tests.support.judicator_harness import JudicatorHarness
 NOT_HOLDERS = {
     "_Marks": "It names uploads that may be deleted.",
     "SpilledCases.verdicts": "It is a checksum.",
-    "ProblemVersion.samples": "Their contents are inline.",
+    "ProblemVersion.samples": "Their contents are inline. Of a larger file, only the name is used.",
 }
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import signal
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -185,6 +186,7 @@ def percent_of(used: float | None, limit: float) -> int:
 FILTERS: Mapping[str, Callable[..., Any]] = {
     "humanize": humanize,
     "pluralize": pluralize,
+    "shell_words": shlex.join,
     "status_color": status_color,
     "size": _with_placeholder(format_size),
     "seconds": _with_placeholder(format_seconds),

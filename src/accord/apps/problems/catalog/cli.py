@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from typing import Annotated
 
@@ -60,8 +61,14 @@ def show(name: Reference, json: Json = False, url: Url = None, token: Token = No
 
 def _sample_sections(problem: Problem) -> Iterator[tuple[str, str]]:
     for sample in problem.samples:
-        yield f"--- input of {sample['name']}", sample["stdin"] or ""
-        yield f"--- output of {sample['name']}", sample["expected"] or ""
+        name = sample["name"]
+        yield f"--- arguments of {name}", shlex.join(sample["args"])
+        for path, text in sample["files"].items():
+            shown = "(too large to show)" if text is None else text or "(empty)"
+            yield f"--- file {escape_unprintable(path)} of {name}", shown
+        yield f"--- input of {name}", sample["stdin"] or ""
+        yield f"--- output of {name}", sample["expected"] or ""
+        yield f"--- exit code of {name}", str(sample["exit_code"] or "")
 
 
 def activate(

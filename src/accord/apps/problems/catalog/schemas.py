@@ -33,7 +33,7 @@ class ProblemFilePath(ProblemPath):
 
 @shares_fields(model.Sample)
 class SampleOut(SharedDocument):
-    COMPUTED = frozenset({"name", "stdin", "expected"})
+    COMPUTED = frozenset({"name", "args", "files", "stdin", "expected", "exit_code"})
 
 
 @shares_fields(model.Group)

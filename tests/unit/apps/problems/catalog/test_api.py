@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import io
 import itertools
 from pathlib import Path
@@ -165,6 +166,24 @@ def test_a_command_must_take_the_arguments_of_the_test_cases(
     response = auth_site.call("PUT", f"{PROBLEMS}/sum", json=problem, token=people["tina"])
     assert response.status_code == status
     assert status == 201 or (response.json or {})["field"] == "commands.python"
+
+
+def test_a_sample_shows_its_arguments_files_and_exit_code(
+    auth_site: Site, people: dict[str, str]
+) -> None:
+    files = {"notes.txt": "my notes", "long.txt": "x" * 100_000}
+    sample = {"args": ["-v", "a b"], "files": files, "expected": "", "exit_code": 3}
+    hidden = {"args": ["classified"], "files": {"classified": ""}, "expected": ""}
+    groups = [{"sample": True, "cases": [sample]}, {"cases": [hidden]}]
+    put_problem(auth_site, people["tina"], groups=groups)
+
+    (shown,) = auth_site.get(f"{PROBLEMS}/sum", token=people["sam"]).get_json()["samples"]
+    page = html.unescape(auth_site.get("/problems/sum", token=people["sam"]).text)
+
+    assert shown == sample | {"name": "", "stdin": None, "files": files | {"long.txt": None}}
+    for text in ("-v 'a b'", "my notes", "long.txt", "exit code 3"):
+        assert text in page
+    assert "classified" not in page
 
 
 def test_the_problem_decides_all_but_the_program(auth_site: Site, people: dict[str, str]) -> None:
