@@ -17,12 +17,19 @@ def load_cases(
     """Load a directory's test cases for the ``cases`` field.
 
     Each ``NAME.in`` is an input, and ``NAME.ans`` (or ``.out``, ``.a``) is its expected output. Raises
-    ValueError if there are no test cases, a link leaves the directory, or an expected output is missing.
+    ValueError if there are no test cases, a link leaves the directory, an expected output is missing, or
+    a test case has a ``NAME.yaml`` or ``NAME.files``.
     With ``allow_missing_expected``, such a test case passes if the program exits without an error.
     """
     cases = find_cases(Path(directory), allow_missing_expected=allow_missing_expected)
     if not cases:
         raise ValueError(f"{directory} has no tests. Name them 1.in and 1.ans, and so on.")
+    for path in (case["stdin"].with_suffix(s) for case in cases for s in (".yaml", ".files")):
+        if path.exists():
+            raise ValueError(
+                f"{path} would be ignored, because only a problem's directory can have it. Use accord "
+                "problem push, or give the test cases as JSON, with their args and files."
+            )
     for path in (path for case in cases for field, path in case.items() if field != "name"):
         check_link(path, Path(directory))
     return [

@@ -62,6 +62,33 @@ def score(package: ProblemPackage, *failing: str) -> tuple[float, float]:
     return scorer.grade.points, full_scores(groups, cases)[0]
 
 
+def test_plain_directory_honours_the_settings_and_files_of_a_test_case(tmp_path):
+    files = {"1.in": "", "1.ans": "", "1.files/tests/a.in": "hi"}
+    files["1.yaml"] = "args: [no, 010, 1.50, 'a b', '']\nexit_code: 2"
+    package = read(tmp_path, {f"secret/{name}": text for name, text in files.items()})
+
+    (case,) = cases_of(package).values()
+    assert (case["args"], case["exit_code"]) == (["no", "010", "1.50", "a b", ""], 2)
+    assert case["files"] == {"tests/a.in": tmp_path / "secret/1.files/tests/a.in"}
+    with pytest.raises(ValueError, match=r"1\.yaml would be ignored"):
+        load_cases(tmp_path / "secret")
+
+
+@pytest.mark.parametrize(
+    ("files", "message"),
+    [
+        ({"1.yaml": "arguments: [a]"}, "arguments is not a key"),
+        ({"1.yaml": "args: a 'b c'"}, "args must be a list"),
+        ({"1.yaml": "exit_code: -1"}, "exit_code must be a number"),
+        ({"1.rc": "1"}, "1.rc would be ignored"),
+        ({"2.yaml": "args: [a]", "2.out": ""}, "Add 2.in"),
+    ],
+)
+def test_plain_directory_refuses_settings_that_it_would_ignore(tmp_path, files, message):
+    with pytest.raises(ValueError, match=message):
+        read(tmp_path, {"1.in": "", "1.ans": "", **files})
+
+
 def test_plain_directory_gives_one_point_per_case(tmp_path):
     files = {f"{n}.{kind}": str(n) for n in (10, 2) for kind in ("in", "out")}
     package = read(tmp_path, {**files, "sample/1.in": "1", "sample/1.a": "1"})

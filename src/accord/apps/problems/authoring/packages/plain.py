@@ -1,6 +1,7 @@
 """Reads a plain problem directory: ``1.in``, ``1.ans`` and so on, each worth one point.
 
-``sample``, ``secret``, ``submissions``, ``include``, a checker and an interactor are optional.
+``sample``, ``secret``, ``submissions``, ``include``, a checker and an interactor are optional. So are a test
+case's ``1.yaml`` and ``1.files``, as in the Kattis format.
 """
 
 from __future__ import annotations
@@ -11,15 +12,19 @@ from typing import Any
 from accord.apps.problems.authoring.packages.expectations import find_examples
 from accord.apps.problems.authoring.packages.model import ExampleOutput, ProblemPackage
 from accord.apps.problems.authoring.packages.programs import find_program, load_included_code
+from accord.apps.problems.authoring.packages.settings import PackageSettings, load_yaml
 from accord.apps.problems.authoring.packages.statements import read_statement
 from accord.client.case_directories import find_cases, list_directory, natural_sort_key
-from accord.client.programs import load_checker
+from accord.client.programs import list_files, load_checker
 
 _TEST_DIRECTORIES = ("data", "tests")
 """The directories that may hold the test cases. If none of these exists, the test cases are in the
 problem's own directory.
 """
 _PACKAGE_FILES = ("testdata.yaml", "test_group.yaml")
+_CASE_KEYS = ("args", "exit_code", "description")
+_UNREAD_SUFFIXES = (".run", ".rc", ".args", ".yml")
+"""Other test runners keep a test case's command line or exit code in such files."""
 
 
 def read_plain(root: Path) -> ProblemPackage:
@@ -32,16 +37,20 @@ def read_plain(root: Path) -> ProblemPackage:
         for name in _PACKAGE_FILES:
             if (directory / name).exists():
                 raise ValueError(f"{directory / name} needs a problem.yaml in {root}. Add one.")
+        _reject_unread_settings(directory)
         prefix = directory.relative_to(data_dir).as_posix().removeprefix("secret").strip("/.")
         cases = [
-            case | {"name": f"{prefix}/{case['name']}".lstrip("/")}
+            case
+            | _read_case_settings(case["stdin"])
+            | {"name": f"{prefix}/{case['name']}".lstrip("/")}
             for case in find_cases(directory, allow_missing_expected=bool(checker or interactor))
         ]
         # Do not descend from the top directory, whose subdirectories may hold other things, such as
         # example submissions.
         children = [] if directory == data_dir else filter(Path.is_dir, list_directory(directory))
         for child in sorted(children, key=lambda path: natural_sort_key(path.name)):
-            cases += collect(child)
+            if child.suffix != ".files":
+                cases += collect(child)
         return cases
 
     hidden_dir = data_dir / "secret" if (data_dir / "secret").is_dir() else data_dir
@@ -71,6 +80,42 @@ def read_plain(root: Path) -> ProblemPackage:
     return ProblemPackage(
         problem=problem, programs=examples, outputs=outputs, notes=[*notes, *statement.notes]
     )
+
+
+def _reject_unread_settings(directory: Path) -> None:
+    """Raise ValueError for a file that says how a test case runs, but would be ignored."""
+    for path in list_directory(directory):
+        has_input = path.with_suffix(".in").is_file()
+        is_of_case = has_input or path.with_suffix(".out").is_file()
+        if is_of_case and path.suffix in _UNREAD_SUFFIXES:
+            raise ValueError(
+                f"{path} would be ignored. Put the test case's args and exit_code into {path.stem}.yaml, "
+                f"its standard input into {path.stem}.in and its other files into {path.stem}.files/, "
+                "and remove it."
+            )
+        is_setting = path.suffix == ".files" or (is_of_case and path.suffix == ".yaml")
+        if is_setting and not has_input:
+            raise ValueError(f"{path} has no input. Add {path.stem}.in, which may be empty.")
+
+
+def _read_case_settings(stdin: Path) -> dict[str, Any]:
+    """Return the fields of a test case that come from its ``.yaml`` and ``.files``."""
+    path = stdin.with_suffix(".yaml")
+    settings = PackageSettings(load_yaml(path, as_text=True), str(path))
+    settings.reject_unknown(_CASE_KEYS)
+    if not isinstance(settings.values.get("args", []), list):
+        raise settings.error("args", "must be a list, such as [-n, 'two words']")
+    exit_code = settings.text("exit_code", "0")
+    if not exit_code.isdecimal():
+        raise settings.error("exit_code", "must be a number from 0 to 255")
+
+    files = stdin.with_suffix(".files")
+    fields = {
+        "args": list(settings.words("args")),
+        "exit_code": int(exit_code),
+        "files": list_files(files) if files.is_dir() else {},
+    }
+    return {name: value for name, value in fields.items() if value}
 
 
 def _load_program(path: Path) -> dict[str, Any]:

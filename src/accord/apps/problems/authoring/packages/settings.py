@@ -12,14 +12,18 @@ _MAX_YAML_VALUES = 1_000_000
 """The most values in one YAML file. Aliases can make a small file expand to any number."""
 
 
-def load_yaml(path: Path) -> dict[str, Any]:
-    """Safely load a YAML mapping; a missing file gives an empty one. Raises ValueError if it is invalid."""
+def load_yaml(path: Path, *, as_text: bool = False) -> dict[str, Any]:
+    """Safely load a YAML mapping; a missing file gives an empty one. Raises ValueError if it is invalid.
+
+    With ``as_text``, each value stays as it is written, so ``no`` and ``010`` do not become False and 8.
+    """
     import yaml
 
     if not path.is_file():
         return {}
     try:
-        document = yaml.safe_load(path.read_text(encoding="utf-8"))
+        loader = yaml.BaseLoader if as_text else yaml.SafeLoader
+        document = yaml.load(path.read_text(encoding="utf-8"), loader)  # noqa: S506  # both are safe
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
         raise ValueError(f"{path} is not valid YAML. Line {line}: {error.problem}.") from error
