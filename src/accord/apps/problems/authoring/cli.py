@@ -18,7 +18,7 @@ from accord.apps.problems.cli_warnings import warn_about_outdated_scores
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import CliError
 from accord.cli.options import Json, Token, Url
-from accord.cli.output import print_json, print_table
+from accord.cli.output import escape_unprintable, print_json, print_table
 from accord.core.model.units import format_seconds
 
 
@@ -149,3 +149,6 @@ def _print_trials(trials: Sequence[Trial]) -> None:
         row.append(format_seconds(trial.max_cpu_seconds))
         rows.append(row)
     print_table(columns, rows, shrink_column="is", overflow="fold")
+    for trial in trials:
+        for line in trial.output.splitlines():
+            print(escape_unprintable(line))

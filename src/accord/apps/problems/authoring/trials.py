@@ -16,6 +16,7 @@ from accord.client.model import Case
 from accord.core.grading.aggregator import kattis_code
 from accord.core.grading.cases import format_points
 from accord.core.model.result import Verdict
+from accord.system.linux_constants import SIGNAL_NAMES
 
 _SCORE_TOLERANCE = 1e-6
 """How far a score may differ from the expected one. Kattis's tools print six decimals."""
@@ -37,6 +38,8 @@ class Trial(msgspec.Struct, frozen=True):
     """A deviation that does not keep the problem from being stored."""
     was_tried: bool = True
     """False if the submission could not run, for example because no executor has its language."""
+    output: str = ""
+    """If it did not pass: what it prints in its first failed test case, with headings."""
 
     @property
     def mark(self) -> str:
@@ -67,8 +70,15 @@ class TrialRun(msgspec.Struct, frozen=True):
 
 def describe_case(name: str, case: Case) -> str:
     """Return a phrase such as "wrong answer in test 2: Line 1 differs"."""
-    feedback = f": {case.feedback.message}" if case.feedback else ""
-    return f"{(case.verdict or '').replace('_', ' ')} in test {name}{feedback}"
+    if case.feedback:
+        cause = f": {case.feedback.message}"
+    elif case.verdict == "runtime_error" and case.signal:
+        cause = f": killed by signal {SIGNAL_NAMES.get(case.signal, case.signal)}"
+    elif case.verdict == "runtime_error" and case.exit_code:
+        cause = f": exit code {case.exit_code}"
+    else:
+        cause = ""
+    return f"{(case.verdict or '').replace('_', ' ')} in test {name}{cause}"
 
 
 def slowest_bounding_seconds(example: ExampleSubmission, run: TrialRun) -> float | None:

@@ -13,6 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from accord.apps.problems.authoring.isolation import has_function_tests
 from accord.apps.problems.authoring.packages.model import ExampleSubmission, ProblemPackage
 from accord.apps.problems.authoring.trials import (
@@ -47,6 +49,10 @@ _STUDENT_ONLY_FIELDS = ("audience", "languages")
 _OUTPUT_CHECK_FIELDS = ("expected", "check", "requires", "toolchains", "unlisted")
 _OUTPUT_FILE = "output"
 _MAX_QUOTED_CHARS = 1000
+_QUOTED_LINES = 10
+"""How many lines of a long output are shown from its start, and from its end."""
+_MAX_QUOTED_EXAMPLES = 3
+"""How many failed examples run again to show their output."""
 
 Document = dict[str, Any]
 Runs = dict[str, TrialRun]
@@ -256,7 +262,38 @@ class Verifier:
                 timing=package.timing,
                 score_ranges=package.score_ranges,
             )
+
+        failed = [example for example in examples if not trials[example.name].passed]
+        for example in failed[:_MAX_QUOTED_EXAMPLES]:
+            output = self._quote_output(example, runs[example.name])
+            trials[example.name] = msgspec.structs.replace(trials[example.name], output=output)
         return [trials[example.name] for example in package.programs]
+
+    def _quote_output(self, example: ExampleSubmission, run: TrialRun) -> str:
+        """Return what an example prints in its first failed test case, if that ended by itself.
+
+        Executors discard the output of a hidden test case, so it runs again as a sample.
+        """
+        failures = (pair for pair in run.cases if pair[1].verdict != "ok")
+        name, failed = next(failures, ("", None))
+        if failed is None or failed.verdict in ("time_limit", "output_limit"):
+            return ""
+
+        cases = [case for group in self._problem["groups"] for case in group.get("cases", ())]
+        group = {"sample": True, "points": 0, "cases": [cases[failed.number - 1]]}
+        limits = limits_with_time(self._problem, self.time_limit)
+        changes = {"groups": [group], "aggregator": None, "limits": limits}
+        self._client.put_problem(self._name, self._problem | changes)
+        if isinstance(submitted := self._submit(example), TrialRun):
+            return ""
+        task = self._client.wait(submitted.id)
+
+        streams = {"output": task.stdout, "error output": task.stderr}
+        return "\n".join(
+            f"--- {stream} of {example.name} in test {name}\n{_shorten(text.rstrip())}"
+            for stream, text in streams.items()
+            if text.strip()
+        )
 
     def _calibrate(self, examples: Sequence[ExampleSubmission]) -> Runs:
         """Derive the time limit from the programs that must be fast enough on all test cases."""
@@ -400,6 +437,14 @@ def explain_missing_language(client: Client, language: str) -> str:
         return f"{reason}. Ask an administrator to install it"
     strongest = next((level for level in reversed(ISOLATION_LEVELS) if level in levels), "")
     return f"{reason}. {install_hint(language, strongest)}"
+
+
+def _shorten(text: str) -> str:
+    """Return a long output without its middle. A traceback has its cause at the end."""
+    lines = [line[:_MAX_QUOTED_CHARS] for line in text.splitlines()]
+    if len(lines) > 2 * _QUOTED_LINES:
+        lines[_QUOTED_LINES:-_QUOTED_LINES] = ["…"]
+    return "\n".join(lines)
 
 
 def _has_bound(example: ExampleSubmission, bound: str) -> bool:

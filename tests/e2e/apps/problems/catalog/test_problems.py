@@ -77,6 +77,22 @@ def test_a_derived_time_limit_survives_a_slightly_slower_measurement(server, dir
         assert "The time limit is 1 s" in result.stderr
 
 
+def test_push_says_why_a_solution_failed_until_the_exit_code_is_expected(server, tmp_path):
+    solution = (
+        "import sys; print('usage: tool FILE'); print('no', 'file', file=sys.stderr); exit(73)"
+    )
+    files = {"1.in": "", "1.ans": "usage: tool FILE", "submissions/accepted/a.py": solution}
+    directory = write_files(tmp_path / "tool", files)
+
+    failed = run_problem_command(server, "push", str(directory))
+    write_files(directory, {"1.yaml": "exit_code: 73"})
+    stored = run_problem_command(server, "push", str(directory))
+
+    for text in ("runtime error in test 1: exit code 73", "usage: tool FILE", "no file"):
+        assert text in failed.stdout
+    assert (failed.returncode, stored.returncode) == (1, 0), stored.stdout
+
+
 def test_version_with_failing_accepted_submission_is_rejected_unless_forced(server, directory):
     (directory / "secret/2.ans").write_text("2\n")
     result = run_problem_command(server, "push", str(directory), "--name", "broken")
