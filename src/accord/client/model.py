@@ -739,8 +739,11 @@ class Score(ApiModel):
     """The points that a teacher has added by hand. They are included in ``score``, as is the late penalty."""
     state: str = ""
     """``ungraded`` if the submission that counts has no result, whatever the manual points. ``hidden`` if
-    an autograder hides the score. Otherwise empty.
+    an autograder hides the score. ``excused`` if the student is, and ``void`` if all their submissions are.
+    Otherwise empty.
     """
+    void_submissions: int = 0
+    """How many of the user's submissions a teacher has voided."""
     attempts: int = 0
     """The number of attempts used. Rejudging does not increase it."""
     versions: Mapping[str, float] = dataclasses.field(default_factory=dict)

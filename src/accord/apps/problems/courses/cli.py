@@ -433,8 +433,8 @@ def _format_cell(header: list[str], row: list[str], index: int) -> str:
     # The table of one assignment has a single score, and no prefix in the names of its columns.
     is_single_score = header[index] == "score" and "max points" in cells
     prefix = "" if is_single_score else f"{header[index]} "
-    if cells.get(f"{prefix}state") == "excused":
-        return "excused"
+    if (state := cells.get(f"{prefix}state")) in ("excused", "void"):
+        return f"{row[index]} {state}".lstrip()
     if not row[index] or cells.get(f"{prefix}outdated submissions", "") in ("", "0"):
         return row[index]
     return f"{row[index]}/{cells[f'{prefix}max points']} outdated"

@@ -31,6 +31,7 @@ POINTS_DIGITS = 6
 """Points are compared after rounding to this many digits, so that the order of addition does not matter."""
 _FRACTION_DIGITS = 12
 EXCUSED = "excused"
+VOID = "void"
 
 
 class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
@@ -72,7 +73,8 @@ class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     manual_points: float | None = None
     state: str = ""
     """``hidden`` if an autograder hides the score. ``ungraded`` if the submission that counts ended
-    without a result, whatever the manual points. ``excused`` if the student is. Otherwise empty.
+    without a result, whatever the manual points. ``excused`` if the student is. ``void`` if all their
+    submissions are. Otherwise empty.
     """
     attempts: int = 1
     """The number of attempts used. Rejudging does not increase it."""
@@ -80,6 +82,8 @@ class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The points under each problem version, without penalty or manual points, if requested."""
     outdated_submissions: int = 0
     """How many of the user's submissions are outdated."""
+    void_submissions: int = 0
+    """How many of the user's submissions a teacher has voided."""
     previous_score: float | None = None
     """What ``score`` would be without the rejudges by the active version."""
     previous_max_score: float | None = None
@@ -211,7 +215,7 @@ def compute_scores(
     versions: bool = False,
     combine: Combine | None = None,
 ) -> list[Score]:
-    """Return the score of each user who has a submission or manual points."""
+    """Return the score of each user who has a submission, even a void one, or manual points."""
     attempts = drop_voided(attempts, adjustments)
     by_user = group_submissions(attempts, target.entry)
     by_version = _scores_by_version(attempts, target, max_points, adjustments) if versions else {}
@@ -289,15 +293,17 @@ def score_submissions(
         return Score(user=user, problem=target.key, attempts=used, state=EXCUSED)
     manual = adjustment.points
     if not submissions:
-        manual_only = Score(
+        without_task = Score(
             user=user,
             problem=target.key,
             score=manual,
             max_score=target.points,
             attempts=0,
             manual_points=manual,
+            void_submissions=len(adjustment.voided),
+            state=VOID if adjustment.voided else "",
         )
-        return None if manual is None else manual_only
+        return without_task if manual is not None or adjustment.voided else None
     due = target.due_time(adjustment)
     zone = target.timezone
 
@@ -335,6 +341,7 @@ def score_submissions(
         manual_points=manual,
         attempts=used,
         outdated_submissions=sum(is_outdated(s, target.entry) for s in submissions),
+        void_submissions=len(adjustment.voided),
         state=UNGRADED if _is_ungraded(counted) or counted.status == Status.FAILED else "",
     )
 

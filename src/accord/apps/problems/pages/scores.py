@@ -30,7 +30,7 @@ from accord.apps.problems.model.contest import (
 )
 from accord.apps.problems.model.course import Contest, Course
 from accord.apps.problems.model.scoreboard import Standing, Verdicts
-from accord.apps.problems.model.scores import Score, has_full_points
+from accord.apps.problems.model.scores import VOID, Score, has_full_points
 from accord.apps.problems.model.target import Target
 from accord.apps.problems.scoring.services import (
     build_scoreboard,
@@ -101,6 +101,8 @@ def _render_score_cell(tasks_url: str, target: Target, score: Score) -> str:
     marks = ["late"] if score.days_late else []
     if score.outdated_submissions:
         marks.append("outdated")
+    if score.void_submissions and score.state != VOID:
+        marks.append(f"{score.void_submissions} void")
     if score.score is None:
         text = score.state or "…"
     else:

@@ -31,7 +31,15 @@ _UNSAFE_NAME_PATTERN = re.compile(r"[\\:]|[. ](?=/|$)")
 drops dots and spaces from the end of a name: ".. " is the parent.
 """
 _VERSION_COLUMNS = ("max points", "outdated submissions")
-_DETAIL_COLUMNS = ("submitted", "days late", "manual points", "comment", "state", *_VERSION_COLUMNS)
+_DETAIL_COLUMNS = (
+    "submitted",
+    "days late",
+    "manual points",
+    "comment",
+    "state",
+    *_VERSION_COLUMNS,
+    "void submissions",
+)
 _CONTEST_SUFFIXES = ("", " attempts", " submitted", *(f" {column}" for column in _VERSION_COLUMNS))
 _PROFILE_COLUMNS = ("student name", "student section")
 _SUBMISSION_COLUMNS = (
@@ -86,6 +94,7 @@ def _details(score: Score | None, adjustment: Adjustment | None) -> Row:
         adjustment.comment if adjustment else "",
         score.state if score else "",
         *_format_version_columns(score),
+        score.void_submissions if score else "",
     )
 
 
@@ -108,8 +117,16 @@ def verdicts_csv(board: Scoreboard, roster: Roster, verdicts: Verdicts) -> str:
             _format_time(score.submitted if score else None),
             score.state if score else "",
             *_format_version_columns(score),
+            score.void_submissions if score else "",
         ]
-    header = [*range(1, case_count + 1), "score", "submitted", "state", *_VERSION_COLUMNS]
+    header = [
+        *range(1, case_count + 1),
+        "score",
+        "submitted",
+        "state",
+        *_VERSION_COLUMNS,
+        "void submissions",
+    ]
     return _with_roster(roster, header, rows)
 
 

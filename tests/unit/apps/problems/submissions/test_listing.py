@@ -163,6 +163,24 @@ def test_a_void_submission_does_not_hide_the_score(course: Course) -> None:
     assert score["score"] == 2
 
 
+def test_the_gradebook_shows_void_submissions(course: Course) -> None:
+    def read_gradebook() -> tuple[str, str, str]:
+        text = course.site.get(f"{COURSES}/algo/scores?format=csv", token=course.tina).text
+        (row,) = (row for row in csv.DictReader(io.StringIO(text)) if row["user"] == "sam")
+        return row["lab"], row["lab state"], row["lab void submissions"]
+
+    body = {"voided": [grade(course, course.sam, 0)]}
+    course.site.call("PATCH", f"{LAB}/adjustments/sam", json=body, token=course.tina)
+    assert read_gradebook() == ("", "void", "1")
+    assert ">void<" in read(course, "/courses/algo/scores", course.tina)
+
+    course.site.call("PATCH", f"{LAB}/adjustments/sam", json={"points": 0}, token=course.tina)
+    assert read_gradebook() == ("0", "void", "1")
+
+    grade(course, course.sam, 1)
+    assert read_gradebook()[1:] == ("", "1")
+
+
 def test_the_same_image_under_another_name_outdates_nothing(course: Course) -> None:
     grade(course, course.sam, 0)
     put_image(course.site, course.tina, name="rebuilt")
