@@ -311,6 +311,8 @@ class Task(StepUsage):
     """If the status is failed, why there is no result."""
     unschedulable: str = ""
     """Why no known executor or pool can run the task, or empty. Not set in lists."""
+    results_differ: bool = False
+    """Whether no result is accepted, because the replicas' results differ. Not set in lists."""
     error_class: str | None = None
     """The kind of failure, such as ``network_fail`` or ``runtime_error``."""
     error_code: str | None = None

@@ -434,8 +434,12 @@ def wait_until_done(
 def check_schedulable(current: Task | Batch) -> None:
     """Raise Unschedulable if no known executor or pool can run the task, or the batch's next task."""
     if current.unschedulable:
-        subject = "Task" if isinstance(current, Task) else "A task of batch"
-        message = f"{subject} {current.id} cannot run. {current.unschedulable}"
+        if not isinstance(current, Task):
+            message = f"{current.unschedulable} This holds up batch {current.id}."
+        elif current.results_differ:
+            message = f"{current.unschedulable} Task {current.id} is undecided."
+        else:
+            message = f"Task {current.id} cannot run. {current.unschedulable}"
         raise Unschedulable(message, code="unschedulable", document={"id": current.id})
 
 

@@ -5,14 +5,21 @@ import pytest
 from accord.apps.autoscale.handler import PoolHandler
 from accord.apps.autoscale.planner import PoolRecord
 from accord.apps.autoscale.settings import PoolSettings
-from accord.core.model.spec import Dependency, Redundancy, Requirements
+from accord.core.model.result import Result, StepResult, Verdict
+from accord.core.model.spec import (
+    DefaultComparator,
+    Dependency,
+    NumbersComparator,
+    Redundancy,
+    Requirements,
+)
 from accord.core.scheduling.executor import update_languages
 from accord.judicator.handlers.schedulability import (
     CONFIRM_SECONDS,
     RECHECK_SECONDS,
     STARTUP_GRACE_SECONDS,
 )
-from tests.support.builders import make_executor
+from tests.support.builders import make_executor, make_result
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import BackgroundCall
 from tests.support.open_calls import OpenCalls
@@ -149,3 +156,34 @@ def test_a_quorum_is_unreachable_once_every_executor_has_given_its_result(world)
     assert not read_reason(world, task)
     machine.finish(replica)
     assert "another independent executor" in read_reason(world, task)
+
+
+@pytest.mark.parametrize(
+    ("comparator", "other", "place"),
+    [
+        (
+            DefaultComparator(),
+            make_result(b"1.0\n3\n"),
+            "line 2 of the output: replica 0 has “2”, and replica 1 has “3”.",
+        ),
+        (NumbersComparator(abs=0.5), make_result(b"1.1\n3\n"), "word 2 of the output"),
+        (
+            DefaultComparator(),
+            Result(verdict=Verdict.RUNTIME_ERROR, execute=StepResult(exit_code=3)),
+            "how the program ended: replica 0 has the verdict ok, and replica 1 has exit code 3.",
+        ),
+    ],
+)
+def test_results_that_no_executor_can_decide_say_first_where_they_differ(
+    world, comparator, other, place
+):
+    machines = world.machine(), world.machine("second")
+    task = world.add(redundancy=Redundancy(min_quorum=2, target_replicas=2, comparator=comparator))
+    replicas = [machine.take()[0] for machine in machines]
+
+    for machine, replica, result in zip(
+        machines, replicas, (make_result(b"1.0\n2\n"), other), strict=True
+    ):
+        machine.finish(replica, end=result)
+
+    assert read_reason(world, task).startswith(f"The results differ in {place}")

@@ -27,7 +27,13 @@ from accord.gateway.api.files import files_of
 from accord.gateway.api.intake.uploads import idempotency_key
 from accord.gateway.api.languages import find_language
 from accord.gateway.api.responses import plain_json_response, short_form, task_out
-from accord.gateway.api.tasks import explain_task, get_task, get_task_for_update, wait_until_done
+from accord.gateway.api.tasks import (
+    describe_unschedulable,
+    explain_task,
+    get_task,
+    get_task_for_update,
+    wait_until_done,
+)
 from accord.gateway.extension import McpTool, current_extensions
 from accord.gateway.http.auth import current_caller, current_services, trade_upload_slot
 from accord.gateway.http.middleware import report_isolation
@@ -293,7 +299,7 @@ def _tool_result(view: TaskView) -> dict[str, Any]:
     """Return a task's outcome as text for the model and as structured content."""
     task = view.task
     if view.unschedulable:
-        return _text_result(f"Task {task.id} cannot run. {view.unschedulable}", failed=True)
+        return _text_result(describe_unschedulable(view), failed=True)
     if not view.status.done:
         return _text_result(f"Task {task.id} is still {view.status}. Call wait with this id.")
     report_isolation(result_of(task))

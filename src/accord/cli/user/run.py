@@ -177,9 +177,10 @@ def run(
                 task = client.get(task.id)
             raise finish(task, client, exit_code)
         except Unschedulable as error:
+            code = EXIT_OTHER_FAILURE if client.get(task.id).results_differ else EXIT_UNAVAILABLE
             with suppress(Conflict):  # the task has just ended
                 client.cancel(task.id)
-            raise CliError(f"{error.message} The task was cancelled.", EXIT_UNAVAILABLE) from error
+            raise CliError(f"{error.message} The task was cancelled.", code) from error
         except (Unreachable, Unavailable) as error:
             message = (
                 f"{error.message} Task {task.id} is not lost. See it later: accord show {task.id}"

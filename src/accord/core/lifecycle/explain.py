@@ -19,6 +19,7 @@ from accord.core.grading.cases import (
 )
 from accord.core.grading.diff import excerpt
 from accord.core.grading.redaction import has_hidden_cases, redact_hidden_cases
+from accord.core.lifecycle.disagreement import describe_differing_results
 from accord.core.lifecycle.sandbox_advice import advise_on_task
 from accord.core.lifecycle.status import Reason, Status, displayed_replica, reason_of, status_of
 from accord.core.model import failures
@@ -288,7 +289,8 @@ def _explain_pending(task: Task, cluster: ClusterSnapshot) -> str:
     if is_blocked(task):
         return _explain_dependencies(task, cluster)
     outlook = cluster.hold_reason or _explain_scheduling(task, requirement_class(task), cluster)
-    return f"{_results_note(task)}Waiting for an executor. {outlook}"
+    difference = describe_differing_results(task)
+    return f"{difference} {_results_note(task)}Waiting for an executor. {outlook}".lstrip()
 
 
 def _explain_dependencies(task: Task, cluster: ClusterSnapshot) -> str:

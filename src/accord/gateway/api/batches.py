@@ -479,7 +479,7 @@ def get(path: BatchPath, query: BatchReadQuery) -> Response:
     """Get a batch. With 'wait', respond when it is done or after that many seconds."""
     view = get_batch(path.batch_id, query.wait)
     if query.wait and view.unschedulable:
-        message = f"A task of batch {view.batch.id} cannot run. {view.unschedulable}"
+        message = f"{view.unschedulable} This holds up batch {view.batch.id}."
         raise Unschedulable(message, id=view.batch.id)
     return _batch_response(view)
 

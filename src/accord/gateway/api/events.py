@@ -13,6 +13,7 @@ from flask import Response, request
 from flask_openapi3.types import ResponseDict
 from pydantic import Field
 
+from accord.core.lifecycle.disagreement import has_differing_results
 from accord.core.lifecycle.status import summary_of
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import TaskId
@@ -135,6 +136,7 @@ def _state_data(view: TaskView) -> dict[str, object]:
         "status": view.status,
         "done": view.status.done,
         "unschedulable": view.unschedulable,
+        "results_differ": has_differing_results(view.task),
     }
 
 

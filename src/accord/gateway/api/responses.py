@@ -25,6 +25,7 @@ from accord.core.grading.autograder import has_autograder
 from accord.core.grading.case_pack import PackReader, unpack_inline_cases
 from accord.core.grading.cases import case_points, number_of_cases, score_of, spec_index_of
 from accord.core.lifecycle.batch import Batch, BatchPage, BatchSource, BatchStatus, BatchView
+from accord.core.lifecycle.disagreement import has_differing_results
 from accord.core.lifecycle.sandbox_advice import advise_on_task
 from accord.core.lifecycle.status import (
     TaskPage,
@@ -147,6 +148,7 @@ class TaskOut(SharedDocument):
             "done",
             "reason",
             "unschedulable",
+            "results_differ",
             "sandbox_advice",
             "compile_cached",
             "error_class",
@@ -438,6 +440,7 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
         done=view.status.done,
         reason=reason_of(task),
         unschedulable=view.unschedulable,
+        results_differ=has_differing_results(task),
         sandbox_advice=advise_on_task(task),
         compile_cached=bool(result and result.compile and result.compile.cached),
         error_class=failure.failure_class if failure else None,

@@ -15,6 +15,7 @@ from werkzeug.exceptions import TooManyRequests
 
 from accord.core.grading.redaction import has_hidden_cases
 from accord.core.lifecycle.batch import BatchQuery
+from accord.core.lifecycle.disagreement import has_differing_results
 from accord.core.lifecycle.explain import explain_for_student
 from accord.core.lifecycle.status import DISPLAY_STATUSES, Status, TaskPage, TaskQuery, status_of
 from accord.core.model.errors import Forbidden, Invalid, NotFound, Unavailable, Unschedulable
@@ -336,8 +337,14 @@ def _poll(start: Callable[[float], TaskView], wait: float, *, is_synchronous: bo
 def check_schedulable(view: TaskView) -> None:
     """Raise Unschedulable if no known executor or pool can run the task."""
     if view.unschedulable:
-        task_id = view.task.id
-        raise Unschedulable(f"Task {task_id} cannot run. {view.unschedulable}", id=task_id)
+        raise Unschedulable(describe_unschedulable(view), id=view.task.id)
+
+
+def describe_unschedulable(view: TaskView) -> str:
+    """Say why an unschedulable task does not end. If its results differ, that comes first."""
+    if has_differing_results(view.task):
+        return f"{view.unschedulable} Task {view.task.id} is undecided."
+    return f"Task {view.task.id} cannot run. {view.unschedulable}"
 
 
 def task_response(view: TaskView, status: int = 200, *, short: bool = False) -> Response:

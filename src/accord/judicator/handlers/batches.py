@@ -297,7 +297,7 @@ class BatchHandler(BatchCalls):
         batch = view.batch
         explanation = explain_batch(view)
         if view.unschedulable:
-            explanation += f" A task cannot run. {view.unschedulable}"
+            explanation += f" A task is held up. {view.unschedulable}"
         has_tasks_to_generate = batch.done is None and batch.generated < batch.total
         if has_tasks_to_generate and not self._storage.has_capacity(batch.user):
             explanation += (

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from accord.core.lifecycle.batch import Batch
+from accord.core.lifecycle.disagreement import describe_differing_results
 from accord.core.lifecycle.explain import explain_unschedulable
 from accord.core.lifecycle.status import Status
 from accord.core.model.dependencies import is_blocked, unfinished_dependencies
@@ -39,6 +40,9 @@ _MAX_CHECKED_DEPENDENCIES = 20
 _NO_POOL_REASON = (
     "No executor is running, and no pool can start one that meets its requirements."
     " Start such an executor, add a pool, or require less."
+)
+_DISAGREEMENT_ADVICE = (
+    "Make the program's result the same on every run, or let another executor decide."
 )
 _QUEUED_STATUSES = (Status.PENDING, Status.RETRYING, Status.VALIDATING)
 
@@ -115,7 +119,12 @@ class Schedulability:
                 )
         if not reason and self._has_only_pools():
             reason = _NO_POOL_REASON
-        return reason if reason and needs not in self._forecast({needs}) else ""
+        if not reason or needs in self._forecast({needs}):
+            return ""
+
+        if difference := describe_differing_results(task):
+            return f"{difference} {_DISAGREEMENT_ADVICE} {reason}"
+        return reason
 
     def _has_only_pools(self) -> bool:
         """Return whether there are pools, all at size zero, and no executor outside them."""

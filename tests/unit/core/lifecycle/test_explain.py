@@ -232,6 +232,7 @@ def test_received_results_are_reported_while_waiting_for_more() -> None:
     assert one.startswith("1 of 2 results has arrived. Waiting for an executor.")
     two = explanation(make_task_from_codes("SC=a SC=b U", target_replicas=3))
     assert two.startswith(
+        "The results differ in line 1 of the output: replica 0 has “a”, and replica 1 has “b”. "
         "2 of 3 results have arrived, but too few agree. Waiting for an executor."
     )
 
