@@ -153,7 +153,7 @@ class Engine:
         }
         for container in self.list_containers():
             container.calls.close_abandoned()
-            if container not in self._maintenance:
+            if container.needs_maintenance() and container not in self._maintenance:
                 self._maintenance[container] = self._maintenance_pool.submit(container.maintain)
         return _MAINTENANCE_INTERVAL_SECONDS
 

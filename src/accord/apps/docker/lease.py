@@ -20,9 +20,12 @@ class Lease:
         """Record that a command or a copy has ended."""
         self._pause_at = now + _PAUSE_DELAY_SECONDS
 
+    def is_renewal_due(self, now: float) -> bool:
+        return now >= self._renew_at
+
     def claim_renewal(self, now: float) -> bool:
         """Return whether the caller should renew it now. Several renewals can fail before it runs out."""
-        if now < self._renew_at:
+        if not self.is_renewal_due(now):
             return False
         self._renew_at = now + _RENEW_SECONDS
         return True

@@ -176,6 +176,9 @@ class OpenCalls:
             if self.is_delayed(call) and not call.is_awaited():
                 self._close(call)
 
+    def has_abandoned(self) -> bool:
+        return any(not call.is_awaited() for call in self._calls.copy())
+
     def hurry_abandoned(self) -> None:
         """Let the calls that nobody waits for end soon, so that no later outage is blamed for that."""
         for call in self._calls.copy():

@@ -37,6 +37,10 @@ _MAX_TEMP_DIR_BYTES = 60
 _HANDLED_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _KILL_DELAY_SECONDS = 10.0
 _SHUTDOWN_POLL_SECONDS = 0.1
+_GIL_SWITCH_INTERVAL_SECONDS = 0.5
+"""Each thread that waits for the GIL wakes up this often. At Python's default of 5 ms, the threads of a
+thousand containers leave no CPU time for work. None of them computes for long.
+"""
 
 
 def run_daemon(argv: Sequence[str], client: Client, token: str | None, options: Options) -> int:
@@ -65,6 +69,7 @@ def run_daemon(argv: Sequence[str], client: Client, token: str | None, options: 
             pid = user.start(variables)
             stack.enter_context(clean_up_if_killed(client.url, token, run_id, directory, pid))
             _raise_file_limit()
+            sys.setswitchinterval(_GIL_SWITCH_INTERVAL_SECONDS)
             threading.Thread(
                 target=server.serve_forever, args=(_SHUTDOWN_POLL_SECONDS,), daemon=True
             ).start()

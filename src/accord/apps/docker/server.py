@@ -22,6 +22,7 @@ from urllib.parse import parse_qsl, unquote
 
 from accord.apps.docker.errors import BadRequest, DaemonError
 from accord.apps.docker.workspace import MAX_INPUT_BYTES
+from accord.core.model.failures import exponential_delay
 from accord.ports.clock import Clock
 
 API_VERSION = "1.44"
@@ -30,7 +31,9 @@ ENGINE_VERSION = "25.0.0"
 _VERSION_PREFIX_PATTERN = re.compile(r"^/v[\d.]+")
 _FRAME_HEADER = struct.Struct(">BxxxI")
 _MAX_BODY_BYTES_IN_MEMORY = 1 << 20
-_HEADER_POLL_SECONDS = 0.002
+_MIN_HEADER_POLL_SECONDS = 0.002
+_MAX_HEADER_POLL_SECONDS = 0.25
+"""A harness with a thousand threads may be slow to read, and quick polls would slow it further."""
 _HEADER_GUESS_SECONDS = 0.1
 
 
@@ -242,9 +245,14 @@ class Stream:
     def _wait_until_head_is_read(self) -> None:
         """docker-py bypasses its buffer after the headers, and so loses output that arrives with them."""
         clock = self._request.server.clock
+        attempt = 0
         try:
             while any(fcntl.ioctl(self._request.connection, termios.TIOCOUTQ, bytes(4))):
-                clock.wait_event(threading.Event(), _HEADER_POLL_SECONDS)
+                attempt += 1
+                delay = exponential_delay(
+                    attempt, _MIN_HEADER_POLL_SECONDS, _MAX_HEADER_POLL_SECONDS
+                )
+                clock.wait_event(threading.Event(), delay)
         except OSError:  # only Linux tells how much is unread
             clock.wait_event(threading.Event(), _HEADER_GUESS_SECONDS)
 
