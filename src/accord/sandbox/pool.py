@@ -356,7 +356,8 @@ class SandboxPool:
         """
         plain_key = key.without_cache()
         with self._changed:
-            used, spare = self._used.get(key), self._spares.get(key.slot)
+            used = self._used.get(key)
+            spare = self._spares.get(key.slot)
             if (used and used.owner == owner) or (spare and spare.key == key):
                 return key
 

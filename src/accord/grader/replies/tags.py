@@ -35,7 +35,8 @@ USUAL_TAGS = _compile_pairs(*_USUAL_PAIRS)
 
 def add_own_tags(opening: str, closing: str) -> ReasoningTags:
     """Return the usual tags and a model's own pair, without whitespace around it. Raises ValueError."""
-    opening, closing = opening.strip(), closing.strip()
+    opening = opening.strip()
+    closing = closing.strip()
     if not opening or not closing or "\n" in opening + closing:
         raise ValueError("Each of the reasoning tags must be one line of text, such as <think>.")
     if closing in opening:

@@ -80,7 +80,8 @@ def count_credit(run: Run, total: int, *, partial_credit: bool) -> Credit:
 
 def plan_second_task(credit: Credit, options: TaskOptions) -> ProgramToJudge | Credit:
     """Return the program that runs each test by itself, or else the final credit."""
-    program, outcome = credit.run.program, credit.run.outcome
+    program = credit.run.program
+    outcome = credit.run.outcome
     if program.stage is not Stage.TOGETHER or outcome.passed or _forfeits_credit(outcome):
         return credit
 

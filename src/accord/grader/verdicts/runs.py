@@ -95,7 +95,8 @@ class RunReader:
         return runs
 
     def _needs_requests(self, run: Run) -> bool:
-        outcome, tests = run.outcome, run.program.problem.tests
+        outcome = run.outcome
+        tests = run.program.problem.tests
         if outcome.verdict is None or not outcome.has_code:
             return False
         if outcome.passed:  # if the whole has failed, its parts may all have passed or been skipped

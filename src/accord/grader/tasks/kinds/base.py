@@ -262,7 +262,8 @@ def choose_stop_rules(mode: RunMode) -> Fields:
     """Return the fields that say when a task skips its remaining test cases."""
     if mode.stage is Stage.TOGETHER:
         return {"stop_at_failure": True}
-    initial_count, count = _MAX_INITIAL_TIMEOUTS, mode.options.max_timeouts
+    initial_count = _MAX_INITIAL_TIMEOUTS
+    count = mode.options.max_timeouts
     if mode.stage is not Stage.APART:
         # This holds whether or not a script has timed out, because that depends on the order of its tests.
         initial_count -= 1
