@@ -7,7 +7,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.core.grading.cases import combine_case_results, points_per_case, score_of
+from accord.core.grading.cases import (
+    combine_case_results,
+    find_identical_cases,
+    points_per_case,
+    score_of,
+)
 from accord.core.lifecycle.transitioner import delay_bound
 from accord.core.lifecycle.validator import replicas_agree
 from accord.core.model.limits import Limits
@@ -56,6 +61,11 @@ def test_first_failure_sets_the_verdict_and_times_add_up(verdicts, verdict, exit
     assert result.execute.exit_code == exit_code
     assert result.execute.wall_time == len(verdicts)
     assert result.execute.peak_memory == len(verdicts) - 1
+
+
+def test_cases_that_expect_different_exit_codes_do_not_share_a_run():
+    spec = make_spec(cases=(Case(), Case(exit_code=1), Case()))
+    assert find_identical_cases(spec) == [[0, 2], [1], [0, 2]]
 
 
 def test_only_passed_cases_earn_points():
