@@ -64,7 +64,8 @@ class PortForwarder:
         # SWE-ReX gives its health check 150 ms, so a small request must take only one round trip.
         first = _receive_first(connection)
         wait = FIRST_OUTPUT_SECONDS if 0 < len(first) < _MAX_FIRST_BYTES else 0
-        workspace, port = self._workspace, self.published.port
+        workspace = self._workspace
+        port = self.published.port
         call = self._calls.open(f"a connection to port {port}")
 
         try:

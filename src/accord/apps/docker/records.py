@@ -141,7 +141,8 @@ class Recorder:
 
     def conclude(self, exit_code: int) -> int:
         """Print a summary if some results do not count, and return the run's exit code for the command's."""
-        losses, refusals = self._counts[Event.LOSS], self._counts[Event.REFUSAL]
+        losses = self._counts[Event.LOSS]
+        refusals = self._counts[Event.REFUSAL]
         if losses or refusals:
             self._report(
                 f"Losses: {losses}. Refusals: {refusals}. Those named above have no result, whatever the "

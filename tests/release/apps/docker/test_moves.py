@@ -26,12 +26,12 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore::ResourceWarning"),
 ]
 
-DESCRIBE = "cd /work; find . | sort | xargs stat -c '%N %a %u %g %h %Y'; cat log copied"
+DESCRIBE = "cd /repo; find . | sort | xargs stat -c '%N %a %u %g %h %Y'; cat log copied"
 STEPS = (
-    "mkdir /work; echo 1 >> /work/log",
+    "mkdir /repo; echo 1 >> /repo/log",
     make_tar([entry("copied", "content", mode=0o640, uid=5, gid=6)]),
-    "cd /work; echo 2 >> log; echo a; sleep 0.2; echo b >&2; ln log hard; ln -s log soft; exit 3",
-    "cd /work; echo 3 >> log; chown 7:8 log; chmod 751 log; touch -h -t 200102030405 . *",
+    "cd /repo; echo 2 >> log; echo a; sleep 0.2; echo b >&2; ln log hard; ln -s log soft; exit 3",
+    "cd /repo; echo 3 >> log; chown 7:8 log; chmod 751 log; touch -h -t 200102030405 . *",
     DESCRIBE,
 )
 """Each is a command, or an archive to copy in."""
@@ -63,7 +63,7 @@ def server(tmp_path_factory):
 def perform(container, step):
     try:
         if isinstance(step, bytes):
-            return container.put_archive("/work", step)
+            return container.put_archive("/repo", step)
         return container.exec_run(["sh", "-c", step], demux=True)
     except docker.errors.APIError:
         return None
