@@ -8,7 +8,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 
-from accord.apps.workspaces.protocol import DESCRIPTORS_PER_WORKSPACE, NoRoom
+from accord.apps.workspaces.protocol import NoRoom
 from accord.core.model.units import format_size
 from accord.core.scheduling.user_share import count_available
 from accord.executor.cache.shares import LayerShares
@@ -18,12 +18,6 @@ _DESCRIPTORS_PER_CONNECTION = 2
 _RESERVED_PROCESSES = 3
 """A command and a file transfer, beside the idle command of a container."""
 _RESERVED_CONNECTIONS = 1
-DESCRIPTORS_PER_CONTAINER = (
-    DESCRIPTORS_PER_WORKSPACE
-    - _RESERVED_PROCESSES * _DESCRIPTORS_PER_PROCESS
-    - _RESERVED_CONNECTIONS * _DESCRIPTORS_PER_CONNECTION
-)
-"""What is left for the container itself, with its volume, its network and the index of its checkpoint."""
 _EXECUTOR_DESCRIPTORS = 512
 """For the executor's own connections, and for the pulls, starts and checkpoints in progress."""
 _DESCRIPTORS_PER_SLOT = 32
@@ -89,8 +83,8 @@ class SharedPool:
 class WorkspaceDescriptors:
     """The file descriptors of a workspace, for which ``DESCRIPTORS_PER_WORKSPACE`` are reserved in ``pool``.
 
-    Its first processes and its first connection use that reservation, so they never lack room. Further ones
-    come out of the user's share, and raise NoRoom if that is used up. Thread-safe.
+    The container takes 16 of them. Its first processes and its first connection use the rest, so they never
+    lack room. Further ones come out of the user's share, and raise NoRoom if that is used up. Thread-safe.
     """
 
     def __init__(self, pool: SharedPool, user: str) -> None:

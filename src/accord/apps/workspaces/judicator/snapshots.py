@@ -28,8 +28,8 @@ USAGE_PREFIX = "snapshot-bytes/"
 MAX_BYTES_PER_USER = 1 << 30
 """Cached build steps are refused at half of this. The rest holds 10,000 templates with full logs."""
 _MAX_SNAPSHOTS_PER_NAME = 2000
-_MAX_BYTES_PER_NAME = 32 << 20
 """Looking up a tag reads all snapshots of its name."""
+_MAX_BYTES_PER_NAME = 32 << 20
 _BLOCK_BYTES = 1024
 """Sizes are rounded up to a multiple of this, so that most updates leave the counter unchanged."""
 _SWEEP_PAGE_SIZE = 500
