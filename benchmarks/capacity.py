@@ -58,14 +58,14 @@ class Target(NamedTuple):
     """Returns the settings with which an executor of that name joins."""
 
 
-class _PlaintextCluster(LocalCluster):
+class PlaintextCluster(LocalCluster):
     def create_authority(self) -> None:
         """Create none, because each executor of the fleet would need a certificate."""
 
 
 @contextmanager
 def start_cluster(directory: Path, judicator_count: int) -> Iterator[Target]:
-    cluster = _PlaintextCluster(directory / "cluster")
+    cluster = PlaintextCluster(directory / "cluster")
     with cluster.lock():
         counts = {"judicator": judicator_count, "gateway": 1, "executor": 0}
         cluster.create_nodes(counts, find_free_ports(1)[0], directory / "settings.toml")

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from accord.config import Settings
 from accord.core.model.replica import Phase
+from accord.core.scheduling.executor import ExecutorInfo
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor.job import SlotActivity
 from accord.executor.job_table import JobTable
@@ -47,8 +48,9 @@ class Fleet:
         self._order = itertools.count()
         threading.Thread(target=self._run_timers, daemon=True).start()
 
-    def add_executor(self, settings: Settings, name: str, slots: int) -> None:
-        self._executors.append(_WaitingExecutor(self, settings, name, slots))
+    def add_executor(self, settings: Settings, name: str, slots: int) -> ExecutorInfo:
+        self._executors.append(executor := _WaitingExecutor(self, settings, name, slots))
+        return executor.info
 
     def count_running(self) -> int:
         return sum(executor.jobs.running_count for executor in self._executors)
@@ -75,7 +77,7 @@ class Fleet:
 
 class _WaitingExecutor:
     def __init__(self, fleet: Fleet, settings: Settings, name: str, slots: int) -> None:
-        info = describe_executor(name, slots)
+        self.info = info = describe_executor(name, slots)
         self.jobs = JobTable(
             _CLOCK,
             ExecutorResources(slots, slots, info.memory),
