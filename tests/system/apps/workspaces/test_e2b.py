@@ -333,7 +333,8 @@ def test_ports_are_private_in_accords_own_api_and_get_no_token(server, token):
             assert (
                 "Bearer its-own" in http.get("/", headers={"Authorization": "Bearer its-own"}).text
             )
-            assert token not in http.get("/", headers={**bearer, "X-API-Key": token}).text
+            for name in ("X-API-Key", "X-RapidAPI-Key"):
+                assert token not in http.get("/", headers={**bearer, name: token}).text
             assert "Basic" not in http.get("/", auth=("ann", token)).text
 
 

@@ -31,7 +31,13 @@ _HOP_HEADERS = (
     "upgrade",
     "expect",
 )
-_CREDENTIAL_HEADERS = ("authorization", "x-api-key", "x-auth-token", "x-access-token")
+_CREDENTIAL_HEADERS = (
+    "authorization",
+    "x-api-key",
+    "x-auth-token",
+    "x-access-token",
+    "x-rapidapi-key",
+)
 _OWN_HEADERS = ("e2b-traffic-access-token", "e2b-sandbox-id", "e2b-sandbox-port")
 
 

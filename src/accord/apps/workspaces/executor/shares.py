@@ -83,7 +83,7 @@ class SharedPool:
 class WorkspaceDescriptors:
     """The file descriptors of a workspace, for which ``DESCRIPTORS_PER_WORKSPACE`` are reserved in ``pool``.
 
-    The container takes 16 of them. Its first processes and its first connection use the rest, so they never
+    The container takes 17 of them. Its first processes and its first connection use the rest, so they never
     lack room. Further ones come out of the user's share, and raise NoRoom if that is used up. Thread-safe.
     """
 
