@@ -278,6 +278,20 @@ def test_a_command_and_its_input_survive_the_gateway(daemon, server):
     assert daemon.finish()[0] == 0
 
 
+def test_an_outage_is_recorded_for_a_shell_that_gets_its_script_as_input(daemon, server):
+    daemon.run("docker run -di --name box test sh")
+    with start_docker(daemon, "attach", "box") as attached:
+        attached.stdin.write(b"echo ready\n")
+        assert attached.stdout.readline() == b"ready\n"
+        restart_gateway(server)
+        attached.stdin.write(b"exit 3\n")
+        assert attached.wait() == 3
+
+    assert [(each["event"], each["container"]) for each in daemon.read_records()] == [
+        ("delay", "box")
+    ]
+
+
 def test_a_timeout_is_a_loss_only_after_an_outage(daemon, server):
     def time_out(before_timeout):
         # Its output is too large to end before the daemon has seen that the client is gone.
