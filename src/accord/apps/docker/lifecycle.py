@@ -137,6 +137,11 @@ class Ending(msgspec.Struct, frozen=True, kw_only=True):
             return False
         return signal not in _CRASH_SIGNALS and signal not in self.sent_signals
 
+    def has_failed_while_idle(self) -> bool:
+        """Return whether it should only have waited, but has failed, as after an agent broke a library."""
+        is_disturbed = self.is_stopping or bool(self.sent_signals)
+        return self.is_idle and bool(self.end.exit_code) and not is_disturbed
+
     def choose_exit_code(self) -> int:
         # Docker's pid 1 ignores a stop signal that it does not handle, and is killed later.
         if self.is_stopping and self.end.signal and not self.has_init:

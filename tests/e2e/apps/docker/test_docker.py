@@ -184,6 +184,17 @@ def test_a_shell_survives_an_agents_kill_until_it_has_had_input(daemon):
     assert LOST + "workspace" in daemon.finish()[1]
 
 
+def test_an_idle_command_that_fails_when_it_starts_again_is_a_loss(daemon):
+    script = "rm /bin/sleep; printf '#!/bin/sh\\nexit 127' > /bin/sleep; chmod +x /bin/sleep"
+    daemon.run(f"{START}; docker exec box sh -c {shlex.quote(script)}")
+
+    daemon.run("docker exec box kill -9 -1; docker wait box")
+
+    (record,) = daemon.read_records()
+    assert record["event"] == "loss"
+    assert "exit code 127" in record["cause"]
+
+
 def test_too_many_running_commands_are_the_workspaces_own_loss(daemon):
     daemon.run(f"{START}; while docker exec -d box sleep 600; do :; done")
     assert LOST + "workspace" in daemon.finish()[1]
