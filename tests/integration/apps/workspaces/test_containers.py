@@ -452,6 +452,15 @@ def test_a_shell_that_does_more_than_wait_is_not_idle(box, world, profile):
     assert not world.read().is_checkpoint_current
 
 
+def test_an_idle_command_that_cannot_be_suspended_does_not_count_as_paused(box, monkeypatch):
+    monkeypatch.setattr(Container, "can_freeze", False)
+    monkeypatch.setattr(Container, "freeze", contextlib.nullcontext)
+    box.start_idle("bash", "-c", "read -t 600; cat /dev/zero > large")
+    poll_until(lambda: box.instance.observe().has_only_files)
+
+    assert not box.instance.pause()
+
+
 def test_input_gives_an_idle_shell_state(box, world):
     shell = box.start_idle("bash")
     poll_until(lambda: box.instance.observe().has_only_files)
