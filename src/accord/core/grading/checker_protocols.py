@@ -74,12 +74,18 @@ _TESTLIB_REJECTIONS = {
 }
 """The prefix of testlib's message, by exit code."""
 _TESTLIB_POINTS_EXIT_CODE = 7
-_TESTLIB_PREFIXES = {0: "ok ", _TESTLIB_POINTS_EXIT_CODE: "points ", **_TESTLIB_REJECTIONS}
+_TESTLIB_PREFIXES = {
+    0: "ok ",
+    3: "FAIL ",
+    _TESTLIB_POINTS_EXIT_CODE: "points ",
+    **_TESTLIB_REJECTIONS,
+}
 _MAX_UNREAD_BYTES = 32 << 10
 """If a blocked program has left more output unread than this (half of a pipe's buffer), it is
 blamed for printing too much.
 """
-_TESTLIB_PARTIAL_PATTERN = re.compile(r"partially correct \((\d+)\)(.*)")
+_TESTLIB_PARTIAL_PREFIX = "partially correct "
+_TESTLIB_PARTIAL_PATTERN = re.compile(rf"{_TESTLIB_PARTIAL_PREFIX}\((\d+)\)(.*)")
 _TESTLIB_POINTS_PATTERN = re.compile(r"points (\S+)(.*)")
 _KATTIS_ACCEPTED = 42
 _KATTIS_WRONG_ANSWER = 43
@@ -264,6 +270,13 @@ def _parse_testlib(
     check: Check, exit_code: int | None, output: CheckerOutput
 ) -> CheckResult | bool:
     stderr = output.stderr.decode("utf-8", "replace")
+
+    # A checker's own log may quote the program, so a verdict that starts a line takes precedence.
+    own_prefix = _TESTLIB_PREFIXES.get(exit_code or 0, _TESTLIB_PARTIAL_PREFIX)
+    if verdict_line := re.search(
+        f"^({own_prefix}|{_TESTLIB_PARTIAL_PREFIX})", stderr, re.MULTILINE
+    ):
+        stderr = stderr[verdict_line.start() :]
 
     # Any other verdict may go on to quote the program, which can print "partially correct" too.
     partial = _TESTLIB_PARTIAL_PATTERN.search(stderr)

@@ -56,6 +56,9 @@ def summarize(result: CheckResult | None) -> tuple[str, str, float]:
         (8, "unexpected eof at the end", ("format_error", "at the end", 1)),
         (1, "wrong answer partially correct (100)", ("wrong_answer", "partially correct (100)", 1)),
         (7, "points 5 partially correct (100)", ("ok", "partially correct (100)", 0.5)),
+        (1, "read partially correct (100)\nwrong answer no", ("wrong_answer", "no", 1)),
+        (7, "read points 10\npoints 5 half", ("ok", "half", 0.5)),
+        (3, "partially correct (3) FAIL ", ("ok", "FAIL", 0.03)),
         (7, "points 5 half of it", ("ok", "half of it", 0.5)),
         (7, "points 0 nothing", ("wrong_answer", "nothing", 0)),
         (16, "partially correct (16) a bit", ("ok", "a bit", 0.16)),
@@ -106,6 +109,7 @@ def test_kattis_validator_output_is_parsed(code, files, expected):
     [
         ("testlib", 1, "Traceback (most recent call last):", {}),
         ("testlib", 3, "FAIL the answer is missing", {}),
+        ("testlib", 3, "FAIL the jury lacks: partially correct (100)", {}),
         ("testlib", 7, "points many", {}),
         ("testlib", None, "wrong answer", {"limit": "cpu"}),
         ("kattis", 0, "", {}),
