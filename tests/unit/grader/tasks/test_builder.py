@@ -105,6 +105,12 @@ def test_the_total_timeout_also_bounds_each_test_case_but_no_trial(row):
     assert "total_timeout" not in build_task(make_program(row), total_timeout=2)
 
 
+def test_the_total_timeout_also_bounds_a_call_that_runs_by_itself():
+    program = make_program(CALLS, stage=Stage.APART, total_seconds=2)
+    cases = build_task(program, total_timeout=2)["cases"]
+    assert [case["limits"]["wall"] for case in cases] == [2, 2]
+
+
 def test_a_program_with_its_tests_inside_gets_the_total_timeout_as_its_wall_limit():
     row = {"name": "f", "language": "js", "prompt": "function f() {", "tests": "f()"}
     task = build_task(make_program(row, total_seconds=2))

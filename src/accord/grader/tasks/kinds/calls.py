@@ -94,7 +94,8 @@ class CallTests(FunctionTests, frozen=True, kw_only=True):
         return [{"test": self._write_test(*lines, *filter(None, [hidden]))}]
 
     def list_part_cases(self, mode: RunMode) -> list[Fields]:
-        limits = {"wall": self._choose_wall_seconds(mode, 1)}
+        # This replaces the task's limit, so the total must bound it too.
+        limits = {"wall": min(self._choose_wall_seconds(mode, 1), mode.options.total_timeout)}
         return [
             {"test": self._write_test(range(index, index + 1)), "limits": limits}
             for index in range(len(self.order))
