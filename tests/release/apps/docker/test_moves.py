@@ -5,6 +5,7 @@ from __future__ import annotations
 import random  # noqa: TID251  # the run's seed sets it for each test
 import signal
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import NamedTuple
 
@@ -136,3 +137,25 @@ def test_a_kill_at_any_moment_changes_no_result_or_is_a_recorded_loss(server, un
     results, events = run_episode(server, Fault(signal.SIGKILL, step, delay))
 
     assert results == undisturbed or "loss" in events
+
+
+def test_a_command_runs_once_if_its_silent_executor_comes_back(server):
+    with (
+        open_daemon(server.url, "--memory", "64M") as daemon,
+        closing(docker.DockerClient(daemon.host)) as engine,
+        Client(server.url) as client,
+        ThreadPoolExecutor() as pool,
+    ):
+        container = engine.containers.run("test", "sleep 2h", detach=True)
+        perform(container, "echo 1 >> /log")
+        poll_until(lambda: WorkspaceClient(client).list_all()[0].checkpoint_current)
+
+        server.kill("executor", signal.SIGSTOP)
+        try:
+            result = pool.submit(perform, container, "echo 2 >> /log; cat /log")
+            poll_until(daemon.read_records, 120)
+        finally:
+            server.kill("executor", signal.SIGCONT)
+
+        assert result.result() == (0, (b"1\n2\n", None))
+        assert {record["event"] for record in daemon.read_records()} == {"move", "delay"}
