@@ -56,8 +56,10 @@ def path_in_sandbox(path: Path) -> Path:
     ['data/a.csv', 'b.csv']
     """
     absolute = Path(os.path.abspath(path))  # noqa: PTH100  # a link keeps its own name
-    if absolute.is_relative_to(Path.cwd()):
-        return absolute.relative_to(Path.cwd())
+    # The shell's $PWD may lead through a link, but Path.cwd() never does.
+    for candidate in (absolute, absolute.parent.resolve() / absolute.name):
+        if candidate.is_relative_to(Path.cwd()):
+            return candidate.relative_to(Path.cwd())
     return Path(absolute.name)
 
 
