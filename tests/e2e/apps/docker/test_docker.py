@@ -195,6 +195,16 @@ def test_an_idle_command_that_fails_when_it_starts_again_is_a_loss(daemon):
     assert "exit code 127" in record["cause"]
 
 
+def test_an_idle_command_that_keeps_killing_itself_is_the_workspaces_own_loss(daemon):
+    script = "rm /bin/sleep; printf '#!/bin/sh\\nkill -9 $$' > /bin/sleep; chmod +x /bin/sleep"
+    daemon.run(f"{START}; docker exec box sh -c {shlex.quote(script)}")
+
+    daemon.run("docker exec box kill -9 -1; docker wait box")
+
+    (record,) = daemon.read_records()
+    assert (record["event"], record["caused_by"]) == ("loss", "workspace")
+
+
 def test_too_many_running_commands_are_the_workspaces_own_loss(daemon):
     daemon.run(f"{START}; while docker exec -d box sleep 600; do :; done")
     assert LOST + "workspace" in daemon.finish()[1]
@@ -207,6 +217,20 @@ def test_a_dead_executor_is_named_even_if_the_harness_only_removes_the_container
     code, report = daemon.finish()
     assert code == 69
     assert LOST + "infrastructure" in report
+
+
+@pytest.mark.parametrize("command", ["docker rm -f box", "docker stop box"])
+def test_removing_an_idle_container_needs_no_executor(daemon, server, command):
+    daemon.run("docker run -d --rm --name box test sleep 600; docker exec box touch new")
+    executor = psutil.Process(server.pids()["executor"])
+
+    executor.suspend()
+    try:
+        assert daemon.run(command) == "box"
+    finally:
+        executor.resume()
+
+    assert not daemon.read_records()
 
 
 def wait_for_checkpoint(api):
