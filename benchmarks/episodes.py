@@ -56,7 +56,7 @@ def list_commands() -> list[str]:
         "cat src/notes",
         "/opt/miniconda3/envs/testbed/bin/pytest -q tests/test_exceptions.py",
         "git diff --stat",
-        "echo COMPLETE_TASK_AND_SUBMIT_FINAL_OUTPUT && git add src && git diff --cached",
+        "echo COMPLETE_TASK_AND_SUBMIT_FINAL_OUTPUT && git add src/notes && git diff HEAD",
     ]
 
 

@@ -158,6 +158,9 @@ def serve_model(
             self.end_headers()
             self.wfile.write(json.dumps({"choices": [choice]}).encode())
 
+        def log_request(self, code="-", size="-"):
+            """A line for each turn would bury a benchmark's figures."""
+
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever).start()
         try:
