@@ -164,7 +164,7 @@ def test_custom_checker_receives_input_output_and_expected_output(cluster, outpu
     ("script", "message"),
     [
         ("echo 'Traceback: no such thing' >&2; exit 1", "no such thing"),
-        ("exit 3", "ended with exit code 3"),
+        ("(exit 3)", "ended with exit code 3"),
         ("kill -SEGV $$", "was ended by signal 11"),
     ],
 )

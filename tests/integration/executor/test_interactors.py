@@ -137,7 +137,7 @@ def test_large_unread_output_blocks_neither_side(cluster):
         cluster, interactive_spec("exit 0", "head -c 1000000 /dev/zero; cat; exit 42")
     )
     assert status_of(task) is Status.SUCCESS
-    task, _ = run_task(cluster, interactive_spec("head -c 1000000 /dev/zero", "exit 42"))
+    task, _ = run_task(cluster, interactive_spec("head -c 1000000 /dev/zero", "(exit 42)"))
     assert status_of(task) is Status.SUCCESS
 
 

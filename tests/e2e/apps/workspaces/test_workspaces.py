@@ -311,10 +311,10 @@ def test_a_command_runs_if_linux_takes_it_and_otherwise_fails_alone(create):
     workspace = create()
     word = "x" * 65536
 
-    def start(argument_count: int, variable_count: int) -> str:
+    def start(argument_count: int, variable_count: int) -> Process:
         command = ["/bin/sh", "-c", "echo $# ${#V0}", "sh", *[word] * argument_count]
         env = {f"V{number}": word for number in range(variable_count)}
-        return str(workspace.call("POST", "processes", command=command, env=env)["id"])
+        return workspace.api.start(workspace.id, command, env=env)
 
     # The last request exceeds the gateway's limit on a body too.
     for counts in ((32, 0), (0, 32), (70, 0)):
