@@ -50,6 +50,8 @@ _SLOW_CLIENT_BUDGET_BYTES = 512 << 20
 """The memory budget that is shared by all connections that are waiting for their client."""
 _MAX_KEPT_CONNECTIONS = 4096
 _LISTEN_BACKLOG = 4096
+_OWN_DESCRIPTORS = 64
+"""For the listeners, the event loop, the log and the certificate."""
 _TCP_KEEPALIVE_SECONDS = 60
 """The idle time before the kernel probes a client. Probes find dead clients, and keep a NAT's entry alive."""
 _CERTIFICATE_POLL_SECONDS = 30.0
@@ -104,7 +106,8 @@ class Proxy:
         )
         self._keep_alive = KeepAlive(min(_MAX_KEPT_CONNECTIONS, max_files // 8))
         self._retrier = RequestRetrier(settings.gateway, self._slow_clients, max_files // 4)
-        self._handlers = Pool(max_files // 2)  # each has a second connection, to the gateway
+        # Each has a second connection, to the gateway. Further clients wait in the listener's backlog.
+        self._handlers = Pool((max_files - _OWN_DESCRIPTORS) // 2)
         self._connect_lock = Semaphore()
         self._stop_requested = Event()
 
