@@ -311,7 +311,7 @@ def test_a_command_runs_if_linux_takes_it_and_otherwise_fails_alone(create):
     workspace = create()
     word = "x" * 65536
 
-    def start(argument_count: int, variable_count: int) -> Process:
+    def start(argument_count: int, variable_count: int):
         command = ["/bin/sh", "-c", "echo $# ${#V0}", "sh", *[word] * argument_count]
         env = {f"V{number}": word for number in range(variable_count)}
         return workspace.api.start(workspace.id, command, env=env)
