@@ -84,6 +84,7 @@ class Workspace(ApiModel):
     single_user: bool
     checkpoint: str = ""
     checkpoint_current: bool
+    checkpoint_start_count: int | None = None
     restart_count: int
     restarts: Sequence[Loss]
     commands: Sequence[Command]
@@ -131,6 +132,7 @@ class End(ApiModel):
     timed_out: bool = False
     out_of_memory: bool = False
     refused_hosts: Sequence[str] = ()
+    has_other_processes: bool = False
 
     @property
     def shell_exit_code(self) -> int:
@@ -174,5 +176,7 @@ class Process:
     id: str
     pid: int
     generation: int
+    start_number: int
+    checkpoint_start_count: int | None
     first_output: Output
     """What has arrived with the response to its start."""

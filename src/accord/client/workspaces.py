@@ -53,6 +53,7 @@ class WorkspaceOptions(TypedDict, total=False):
     env: Mapping[str, str]
     metadata: Mapping[str, str]
     network: bool
+    keeps_complete_checkpoint: bool
 
 
 class ProcessOptions(TypedDict, total=False):
@@ -78,17 +79,22 @@ class WorkspaceClient:
         self._http = client._http  # The private transport is shared within the client package.
         self._key: str | None = None
         self._extra_seconds = _START_SECONDS
+        self._restart_count: int | None = None
         self.waited_seconds = 0.0
         """For a copy with a key: the part of its latest response's delay that no outage has caused."""
 
-    def copy_with_key(self, key: str, extra_seconds: float) -> Self:
+    def copy_with_key(
+        self, key: str, extra_seconds: float, restart_count: int | None = None
+    ) -> Self:
         """Return a client for one request, which the caller retries itself with this idempotency key.
 
-        ``extra_seconds`` is added to the timeout.
+        ``extra_seconds`` is added to the timeout. No process starts if the workspace has been lost more
+        than ``restart_count`` times.
         """
         other = copy.copy(self)
         other._key = key
         other._extra_seconds = extra_seconds
+        other._restart_count = restart_count
         return other
 
     # -- workspaces --------------------------------------------------------------------------
@@ -204,13 +210,17 @@ class WorkspaceClient:
         return self._start(workspace, "archives", **fields)
 
     def _start(self, workspace: str, kind: str, **fields: object) -> Process:
-        started = self._send("POST", "workspaces", workspace, kind, **fields)
+        path = "workspaces", workspace, kind
+        started = self._send("POST", *path, restart_count=self._restart_count, **fields)
+
         output = Output.from_json(started["output"]) if started["output"] else Output()
         return Process(
             workspace=workspace,
             id=started["id"],
             pid=started["pid"],
             generation=started["generation"],
+            start_number=started["start_number"],
+            checkpoint_start_count=started["checkpoint_start_count"],
             first_output=output,
         )
 

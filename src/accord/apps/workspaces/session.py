@@ -306,6 +306,11 @@ class Session:
         if not workspace.executor:
             raise NoRoom
 
+    def expect_loss_count(self, count: int) -> None:
+        """Raise WorkspaceLost, now or in a later call, if the workspace has been lost more often."""
+        self._loss_count = count
+        self.check_not_lost()
+
     def check_not_lost(self) -> None:
         """Raise WorkspaceLost if the workspace is lost, or has been lost and restored during this session."""
         workspace = self.workspace

@@ -520,6 +520,30 @@ def test_a_new_container_does_not_run_a_command_of_its_checkpoint_again(box, cre
     assert moved.run("cat log") == "once\n"
 
 
+def test_a_checkpoint_says_how_many_commands_it_holds_unless_it_is_incomplete(box, create, world):
+    box.run("true")
+    box.run("touch file")
+    box.instance.save_early()
+    assert world.read().checkpoint_start_count == 2
+
+    world.update(generation=world.read().generation, is_release=True)
+    moved = create()
+    start = Start(argv=("sleep", "600"), cwd="/tmp", user="root")
+    assert moved.instance.perform("key", start).start_number == 3
+
+    moved.instance.save()
+    assert world.read().checkpoint_start_count is None
+
+
+def test_a_result_says_whether_a_process_is_left(box):
+    box.start_idle("sleep", "600")
+    poll_until(lambda: box.instance.observe().has_only_files)
+
+    ends = [box.wait(box.start(command))[1] for command in ("true", DAEMON)]
+
+    assert [end.has_other_processes for end in ends] == [False, True]
+
+
 def test_a_checkpoint_whose_response_is_lost_becomes_stale_again(box, world):
     box.run("touch early")
     store = box.judicators.store
