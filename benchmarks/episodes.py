@@ -128,7 +128,15 @@ def report(directory: Path) -> int:
     records: list[dict[str, Any]] = [json.loads(line) for line in lines]
     lost = {record["container"] for record in records if record["event"] == "loss"}
     moved = {record["container"] for record in records if record["event"] == "move"}
-    print(f"{len(moved | lost)} episodes were affected. {len(moved - lost)} of them went on.")
+    recovered = {record["container"] for record in records if record["event"] == "recovery"}
+    affected = lost | moved | recovered
+    print(
+        f"{len(affected)} episodes were affected. {len(affected - lost)} of them went on, "
+        f"{len(recovered - lost)} by repeating calls."
+    )
+    for record in records:
+        if record["event"] == "loss":
+            print(f"Lost: {record['cause']}")
 
     if delays := [record["seconds"] for record in records if record["event"] == "delay"]:
         print(

@@ -18,14 +18,9 @@ from typing import IO, Annotated, Any
 import msgspec
 
 from accord.apps.docker.errors import BadRequest, DaemonError, Missing, UnsafeArchive, Unsupported
+from accord.apps.docker.recovery import JournaledProcess, Recovery
 from accord.apps.docker.untrusted_tar import is_normal_path, rewrite_archive
-from accord.apps.docker.workspace import (
-    FIRST_OUTPUT_SECONDS,
-    MAX_INPUT_BYTES,
-    Loss,
-    Process,
-    Workspace,
-)
+from accord.apps.docker.workspace import FIRST_OUTPUT_SECONDS, MAX_INPUT_BYTES, Loss, Workspace
 from accord.sandbox.guest.container.faults import MACHINE_ERRNOS
 
 _MAX_LINE_BYTES = 64 << 10
@@ -69,17 +64,20 @@ def clean_path(path: str) -> str:
 
 @contextlib.contextmanager
 def read_archive(
-    workspace: Workspace, path: str, *, has_content: bool, is_for_docker_command: bool
+    recovery: Recovery, path: str, *, has_content: bool, is_for_docker_command: bool
 ) -> Iterator[tuple[PathStatus, Iterator[bytes]]]:
     """Yield the status of a clean path, and the chunks of its tar archive, both checked.
 
     Raises DaemonError, and so do the chunks.
     """
-    process = Process(
-        workspace,
+    workspace = recovery.workspace
+    process = JournaledProcess(
+        recovery,
+        f"copy from {path}",
         lambda client: client.pack(
             workspace.id, path, has_content=has_content, wait=FIRST_OUTPUT_SECONDS
         ),
+        is_read_only=True,
     )
     chunks = _read_output(workspace, process)
     try:
@@ -130,15 +128,17 @@ def parse_status(line: bytes, path: str) -> PathStatus:
 
 
 def write_archive(
-    workspace: Workspace, path: str, archive: IO[bytes], *, owner: str, keep_types: bool
+    recovery: Recovery, path: str, archive: IO[bytes], *, owner: str, keep_types: bool
 ) -> None:
     """Extract a tar archive, which may be compressed. Raises DaemonError."""
     opener = _OPENERS_BY_MAGIC.get(archive.read(3))
     archive.seek(0)
     source = opener(archive) if opener else archive
 
-    process = Process(
-        workspace,
+    workspace = recovery.workspace
+    process = JournaledProcess(
+        recovery,
+        f"copy to {path}",
         lambda client: client.unpack(workspace.id, path, owner=owner, keep_types=keep_types),
     )
     try:
@@ -149,7 +149,7 @@ def write_archive(
     list(_read_output(workspace, process))
 
 
-def _read_output(workspace: Workspace, process: Process) -> Iterator[bytes]:
+def _read_output(workspace: Workspace, process: JournaledProcess) -> Iterator[bytes]:
     message = b""
     for stream, data in process.read():
         if stream == "stdout":

@@ -35,8 +35,8 @@ def docker(
         Path | None,
         Option(
             metavar="FILE",
-            help="Append each loss, refusal, move and delay to this file, as a line of JSON. Default: beside "
-            "the socket.",
+            help="Append each loss, refusal, move, recovery and delay to this file, as a line of JSON. "
+            "Default: beside the socket.",
         ),
     ] = None,
     fail_fast: Annotated[
@@ -48,7 +48,7 @@ def docker(
     ] = False,
     no_moves: Annotated[
         bool,
-        Option("--no-moves", help="Lose a container instead of moving it to another executor."),
+        Option("--no-moves", help="Lose a container instead of moving it, or repeating its calls."),
     ] = False,
     socket: Annotated[
         Path | None,

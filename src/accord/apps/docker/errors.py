@@ -19,6 +19,10 @@ class Moved(DaemonError):
     """A process's sandbox has ended, but its checkpoint holds everything. The next process gets another."""
 
 
+class Interrupted(Moved):
+    """The infrastructure has lost the workspace, but a recovery may bring it back."""
+
+
 class PullFailed(DaemonError):
     """The server could not look up an image that may well exist."""
 

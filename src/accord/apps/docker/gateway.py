@@ -42,9 +42,18 @@ class Gateway:
         self._run_id = run_id
         self.clock = clock
 
-    def call(self, send: Send[T], on_retry: OnRetry = lambda _error: None) -> T:
-        """Send a request, which takes effect only once. ``on_retry`` may raise to give up."""
-        client = self._client.copy_with_key(new_idempotency_key(), _CALL_TIMEOUT_SECONDS)
+    def call(
+        self,
+        send: Send[T],
+        on_retry: OnRetry = lambda _error: None,
+        restart_count: int | None = None,
+    ) -> T:
+        """Send a request, which takes effect only once. ``on_retry`` may raise to give up.
+
+        ``restart_count`` is as in ``WorkspaceClient.copy_with_key``.
+        """
+        key = new_idempotency_key()
+        client = self._client.copy_with_key(key, _CALL_TIMEOUT_SECONDS, restart_count)
         return self._retry(lambda: send(client), on_retry)
 
     def create_workspace(

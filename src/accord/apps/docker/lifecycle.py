@@ -93,6 +93,10 @@ class IdleCommand(msgspec.Struct, frozen=True):
     restart_argv: tuple[str, ...]
     """It reads no profile, which an agent may have edited."""
 
+    @property
+    def is_shell(self) -> bool:
+        return posixpath.basename(self.argv[0]) in _SHELLS
+
 
 def find_idle_command(argv: tuple[str, ...]) -> IdleCommand | None:
     """Return None unless a command only waits. A shell without a script does until it gets input."""

@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterator
 from accord.apps.docker.config import PublishedPort
 from accord.apps.docker.errors import DaemonError
 from accord.apps.docker.outages import OpenCalls
-from accord.apps.docker.workspace import FIRST_OUTPUT_SECONDS, MAX_INPUT_BYTES, Process, Workspace
+from accord.apps.docker.recovery import JournaledProcess, Recovery
+from accord.apps.docker.workspace import FIRST_OUTPUT_SECONDS, MAX_INPUT_BYTES
 
 _MAX_FIRST_BYTES = 3000
 _FIRST_BYTE_TIMEOUT_SECONDS = 0.05
@@ -25,7 +26,7 @@ class PortForwarder:
     def __init__(
         self,
         wanted: PublishedPort,
-        workspace: Workspace,
+        recovery: Recovery,
         calls: OpenCalls,
         is_running: Callable[[], bool],
     ) -> None:
@@ -37,7 +38,7 @@ class PortForwarder:
                 f"Bind for {wanted.host_address}:{wanted.host_port} failed: {error.strerror}"
             ) from error
         self.published = wanted._replace(host_port=self._listener.getsockname()[1])
-        self._workspace = workspace
+        self._recovery = recovery
         self._calls = calls
         self._is_running = is_running
         self._permits = threading.Semaphore(MAX_CONNECTIONS)
@@ -64,13 +65,16 @@ class PortForwarder:
         # SWE-ReX gives its health check 150 ms, so a small request must take only one round trip.
         first = _receive_first(connection)
         wait = FIRST_OUTPUT_SECONDS if 0 < len(first) < _MAX_FIRST_BYTES else 0
-        workspace = self._workspace
+        workspace = self._recovery.workspace
         port = self.published.port
         call = self._calls.open(f"a connection to port {port}")
 
         try:
-            process = Process(
-                workspace, lambda client: client.connect(workspace.id, port, first, wait=wait)
+            process = JournaledProcess(
+                self._recovery,
+                call.description,
+                lambda client: client.connect(workspace.id, port, first, wait=wait),
+                obstacle="came through a published port",
             )
             threading.Thread(target=process.feed, args=(_receive(connection),), daemon=True).start()
             for stream, data in process.read():

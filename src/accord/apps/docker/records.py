@@ -1,4 +1,4 @@
-"""The losses, refusals, moves and delays of a run, which tell a trainer whether an episode's reward counts.
+"""The losses, refusals, moves, recoveries and delays of a run. They tell whether an episode's reward counts.
 
 Harnesses swallow errors. So each record is printed, and is in a file before the harness can see its effect.
 """
@@ -27,10 +27,17 @@ class Event(enum.StrEnum):
     LOSS = "loss"
     REFUSAL = "refusal"
     MOVE = "move"
+    RECOVERY = "recovery"
     DELAY = "delay"
 
 
-_VERBS = {Event.LOSS: "lost", Event.REFUSAL: "refused", Event.MOVE: "moved", Event.DELAY: "delayed"}
+_VERBS = {
+    Event.LOSS: "lost",
+    Event.REFUSAL: "refused",
+    Event.MOVE: "moved",
+    Event.RECOVERY: "recovering",
+    Event.DELAY: "delayed",
+}
 
 
 class Subject(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,6 +108,11 @@ class Recorder:
         cause = "Its executor was drained, stopped or lost. It goes on with its files."
         with self._lock:
             self._write(subject, Event.MOVE, "infrastructure", cause)
+
+    def record_recovery(self, subject: Subject, reason: str) -> None:
+        cause = f"{reason} It goes on from its checkpoint, and repeats the calls since then."
+        with self._lock:
+            self._write(subject, Event.RECOVERY, "infrastructure", cause)
 
     def record_delay(self, subject: Subject, call: str, seconds: float) -> None:
         cause = f"With an outage or a move, this took {seconds:.1f} s: {call}"

@@ -279,6 +279,17 @@ def test_a_container_with_another_process_is_lost_with_its_executor(daemon, serv
     assert poll_until(lambda: list_events(daemon)) == ["loss"]
 
 
+def test_what_the_checkpoint_lacks_is_repeated(daemon, server):
+    # No checkpoint can hold shared memory.
+    daemon.run(f"{START}; echo a | docker exec -i box sh -c 'cat >> /dev/shm/log'")
+
+    server.kill("executor")
+
+    assert daemon.run("docker exec box cat /dev/shm/log") == "a"
+    assert list_events(daemon) == ["recovery"]
+    assert daemon.finish()[0] == 0
+
+
 def test_no_moves_turns_a_move_into_a_loss(server, api):
     with open_daemon(server.url, "--memory", "128M", "--no-moves") as daemon:
         daemon.run(START)

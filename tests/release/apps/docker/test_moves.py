@@ -36,6 +36,7 @@ STEPS = (
     DESCRIBE,
 )
 """Each is a command, or an archive to copy in."""
+SLOW_STEP = 2
 MAX_DELAY_SECONDS = 0.3
 """A little longer than any step takes."""
 
@@ -137,6 +138,14 @@ def test_a_kill_at_any_moment_changes_no_result_or_is_a_recorded_loss(server, un
     results, events = run_episode(server, Fault(signal.SIGKILL, step, delay))
 
     assert results == undisturbed or "loss" in events
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
+def test_a_command_that_its_executor_interrupts_changes_no_result(server, undisturbed, number):
+    results, events = run_episode(server, Fault(number, SLOW_STEP, MAX_DELAY_SECONDS / 2))
+
+    assert results == undisturbed
+    assert "loss" not in events
 
 
 def test_a_command_runs_once_if_its_silent_executor_comes_back(server):

@@ -1,0 +1,166 @@
+"""A container is lost with its executor, and ``accord docker`` repeats what its checkpoint lacks."""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+import signal
+import subprocess
+
+import psutil
+import pytest
+
+from accord.client import Client
+from accord.client.workspace_model import WorkspaceLost
+from accord.client.workspaces import WorkspaceClient
+from tests.support.accord_docker import open_daemon
+from tests.support.fake_registry import run_fake_registry
+from tests.support.images import busybox_layer, make_tar
+from tests.support.running_server import RunningServer
+from tests.support.waiting import poll_until
+
+pytestmark = pytest.mark.requires("uid range", "docker")
+
+RANDOM = "cat /proc/sys/kernel/random/uuid"
+WAIT_FOR_INPUT = "cat /dev/null -"
+
+
+@pytest.fixture
+def server(tmp_path):
+    """Each test has its own, because Boot waits longer after each crash of a service."""
+    with run_fake_registry() as registry:
+        registry.publish("latest", make_tar(busybox_layer()))
+        running = RunningServer(
+            tmp_path / "data", ACCORD_WORKSPACES_REGISTRIES=f"docker.io={registry.address}"
+        )
+        running.start()
+        yield running
+        running.stop()
+
+
+@pytest.fixture
+def api(server):
+    with Client(server.url) as client:
+        yield WorkspaceClient(client)
+
+
+@pytest.fixture
+def daemon(server, api):
+    """Its container has a checkpoint, and then shared memory, which prevents any further one."""
+    with open_daemon(server.url, "--memory", "64M") as opened:
+        opened.run("docker run -d --name box test sleep 600")
+        run(opened, "echo held >> /log")
+        poll_until(lambda: api.list_all()[0].checkpoint_current)
+        run(opened, "echo shared > /dev/shm/state")
+        yield opened
+
+
+def run(daemon, script):
+    return daemon.run(f"docker exec box sh -c {shlex.quote(script)}")
+
+
+def list_events(daemon):
+    return [record["event"] for record in daemon.read_records() if record["event"] != "delay"]
+
+
+def is_waiting_for_input(executor_pid):
+    for process in psutil.Process(executor_pid).children(recursive=True):
+        with contextlib.suppress(psutil.NoSuchProcess):
+            if process.cmdline() == WAIT_FOR_INPUT.split():
+                return True
+    return False
+
+
+def interrupt(daemon, server, script="true", signals=(signal.SIGKILL,)):
+    """Run a script, and end the executor before the command does. Return the exit code and the output."""
+    command = ["sh", "-c", f"{script}; echo ready; exec {WAIT_FOR_INPUT}"]
+    with subprocess.Popen(
+        ["docker", "exec", "-i", "box", *command],
+        env=daemon.env,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        bufsize=0,
+    ) as process:
+        assert process.stdout
+        output = process.stdout.readline()
+
+        for number in signals:
+            pid = server.wait_replaced("executor", server.kill("executor", number))
+            poll_until(lambda pid=pid: is_waiting_for_input(pid) or process.poll() is not None, 60)
+
+        output += process.communicate(b"end")[0]
+    return process.returncode, output
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT], ids=["kill", "stop"])
+def test_each_call_takes_effect_once_and_in_order(daemon, server, tmp_path, number):
+    (tmp_path / "copied").write_text("copied\n")
+    run(daemon, "echo command >> /log; echo out; echo error >&2; exit 3")
+    daemon.run("echo input | docker exec -i box sh -c 'cat >> /log'")
+    daemon.run(f"docker cp {tmp_path / 'copied'} box:/copied; docker cp box:/copied -")
+
+    result = interrupt(daemon, server, "cat /copied /dev/shm/state >> /log", [number])
+
+    assert result == (0, b"ready\nend")
+    assert run(daemon, "cat /log").split() == ["held", "command", "input", "copied", "shared"]
+    assert [record["event"] for record in daemon.read_records()] == ["recovery", "delay"]
+    assert daemon.finish()[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("earlier", "script", "cause"),
+    [
+        ("true", RANDOM, "printed something else"),
+        (RANDOM, "true", "printed something else"),
+        ("sleep 600 > /dev/null 2>&1 &", "true", "left a process running"),
+    ],
+    ids=["open call", "ended call", "background process"],
+)
+def test_a_call_that_does_not_repeat_is_a_loss(daemon, server, earlier, script, cause):
+    run(daemon, earlier)
+
+    with subprocess.Popen(
+        ["docker", "exec", "box", "sh", "-c", f"{script}; echo; sleep 600"],
+        env=daemon.env,
+        stdout=subprocess.PIPE,
+    ) as process:
+        assert process.stdout
+        process.stdout.readline()
+        server.kill("executor")
+
+        assert process.wait() != 0
+    assert list_events(daemon) == ["recovery", "loss"]
+    assert cause in daemon.read_records()[-1]["cause"]
+
+
+def test_a_file_that_the_harness_has_read_must_repeat(daemon, server):
+    run(daemon, f"{RANDOM} > /random")
+    daemon.run("docker cp box:/random -")
+
+    server.kill("executor")
+
+    assert "printed something else when it was repeated: copy from" in run(daemon, "true")
+
+
+def test_a_terminal_is_not_repeated(daemon, server):
+    daemon.run("docker exec -t box true")
+
+    server.kill("executor")
+
+    assert "had a terminal" in run(daemon, "true")
+    assert list_events(daemon) == ["loss"]
+
+
+def test_a_container_is_recovered_only_twice(daemon, server):
+    exit_code, _ = interrupt(daemon, server, signals=[signal.SIGKILL] * 3)
+
+    assert exit_code != 0
+    assert list_events(daemon) == ["recovery", "recovery", "loss"]
+
+
+def test_a_start_that_has_missed_a_loss_is_refused_after_the_restore(daemon, server, api):
+    interrupt(daemon, server)
+    (workspace,) = api.list_all()
+
+    with pytest.raises(WorkspaceLost):
+        api.copy_with_key("late", 0, restart_count=0).start(workspace.id, "true")
