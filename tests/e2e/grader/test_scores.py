@@ -57,6 +57,13 @@ def test_a_solution_stands_in_for_expected_outputs_that_are_no_answers(server):
     assert grader.grade({**row, "solution": REPLIES[1]}, REPLIES[2]).value == SCORES[2]
 
 
+def test_such_a_checker_may_fail_on_whatever_is_no_answer(server):
+    row = {**make_row(), "outputs": ["best: 16", "best: 4"], "solution": REPLIES[1]}
+    row["checker"]["source"] = TESTLIB.replace(" or -1", "")
+
+    assert Grader(server.url, partial_credit=True).grade(row, REPLIES[2]).value == SCORES[2]
+
+
 def test_a_score_above_1_makes_the_problem_broken(server):
     with pytest.raises(BrokenProblem, match="awards 250 points"):
         Grader(server.url).grade(make_row(), BEATS_THE_BEST)

@@ -218,21 +218,22 @@ class ProblemValidator:
         """Return a decision for each problem whose checker cannot be trusted."""
         programs = {problem.digest: self._plan_checker_trials(problem) for problem in problems}
         runs = iter(self._run("checkers", list(itertools.chain(*programs.values()))))
-        decisions = {
-            digest: _find_checker_flaw({program.name: next(runs)[1] for program in own_programs})
-            for digest, own_programs in programs.items()
-            if own_programs
-        }
-        return {digest: decision for digest, decision in decisions.items() if decision}
+
+        decisions = {}
+        for problem in problems:
+            outcomes = {program.name: next(runs)[1] for program in programs[problem.digest]}
+            may_have_only_scores = problem.tests.may_award_points and bool(problem.solutions)
+            if outcomes and (
+                flaw := _find_checker_flaw(outcomes, may_have_only_scores=may_have_only_scores)
+            ):
+                decisions[problem.digest] = flaw
+        return decisions
 
     def _plan_checker_trials(self, problem: Problem) -> list[ProgramToJudge]:
         if not (trials := problem.tests.plan_checker_trials(self._builder.store)):
             return []
         replayed = replace(problem, tests=trials.tests)
         texts = {_RIGHT_OUTPUT: trials.right, _EMPTY_OUTPUT: trials.empty, **trials.wrong}
-        if problem.tests.may_award_points and problem.solutions:
-            # The file may have only the best known score. The solution shows that the checker can accept.
-            del texts[_RIGHT_OUTPUT]
         return [
             plan_program(replayed, Decision(DATA_ISOLATION), Code(text), name, "python")
             for name, text in texts.items()
@@ -300,13 +301,20 @@ def _reject_score(outcome: SampleResult) -> Decision:
     return _cannot_run(f"{outcome.reason} {SCORE_RANGE_ADVICE}")
 
 
-def _find_checker_flaw(outcomes: Mapping[str, SampleResult]) -> Decision | None:
-    """Return the flaw that a checker's trials show, given their outcomes by name."""
+def _find_checker_flaw(
+    outcomes: Mapping[str, SampleResult], *, may_have_only_scores: bool = False
+) -> Decision | None:
+    """Return the flaw that a checker's trials show, given their outcomes by name.
+
+    With ``may_have_only_scores``, an expected output may be just the best known score, because the
+    problem's solution shows that the checker can accept.
+    """
     if excess := next((o for o in outcomes.values() if o.is_score_out_of_range), None):
         return _reject_score(excess)
 
     right = outcomes.get(_RIGHT_OUTPUT)
-    if right and not right.is_accepted:
+    has_only_scores = may_have_only_scores and not (right and right.is_accepted)
+    if right and not right.is_accepted and not has_only_scores:
         advice = (
             " If that is only a score to compare with, add a solution." if right.max_points else ""
         )
@@ -323,7 +331,8 @@ def _find_checker_flaw(outcomes: Mapping[str, SampleResult]) -> Decision | None:
         return Decision(DATA_ISOLATION, Flaw.WRONG_PASSES, reason)
 
     # A checker that is called with its files in the wrong order can crash on these, and accept others.
-    if not any(map(_is_deliberate, wrong.values())):
+    # But it would have crashed on the solution too, if the expected output is no answer.
+    if not has_only_scores and not any(map(_is_deliberate, wrong.values())):
         return _cannot_run(
             "Its checker gives no verdict on wrong outputs, so it may expect other arguments: "
             + wrong[_EMPTY_OUTPUT].reason

@@ -63,6 +63,21 @@ def test_testlibs_format_error_is_a_verdict_and_no_crash():
     assert _find_checker_flaw(dict(zip(TRIAL_NAMES, outcomes, strict=True))) is None
 
 
+@pytest.mark.parametrize(("expected", "flaw"), [(None, None), ("ok", Flaw.CANNOT_RUN)])
+def test_a_checker_may_fail_on_all_malformed_outputs_only_if_its_files_cannot_be_swapped(
+    expected, flaw
+):
+    outcomes = [
+        make_outcome(v, labels={"max_points": "1"}, score=1) for v in (expected, None, None)
+    ]
+
+    decision = _find_checker_flaw(
+        dict(zip(TRIAL_NAMES, outcomes, strict=True)), may_have_only_scores=True
+    )
+
+    assert (decision and decision.flaw) == flaw
+
+
 def test_a_checker_is_tried_only_on_alterations_that_change_the_outputs():
     row = {"inputs": [""], "outputs": ["a b c"], "checker": "exit(0)"}
 
