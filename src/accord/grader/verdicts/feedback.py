@@ -16,6 +16,10 @@ from accord.grader.tasks.kinds.base import RunMode
 from accord.grader.verdicts.runs import PublicFailure, Run
 
 PASSED_MESSAGE = "All tests pass."
+_UNSUPPORTED_MESSAGE = (
+    "A test cannot judge this program. Return plain data, such as lists and numbers, and leave the "
+    "arguments unchanged."
+)
 _MAX_COMPILER_CHARS = 4000
 _MAX_ERROR_LINE_CHARS = 300
 _ERROR_LINE_PATTERN = re.compile(r"\berror\b(?:\[\w+]| \w+)?:|undefined reference", re.IGNORECASE)
@@ -59,6 +63,8 @@ def write_feedback(run: Run) -> str:
         return f"The program does not compile:\n{shorten(run.compiler_output.strip(), _MAX_COMPILER_CHARS)}"
     if verdict == "runtime error" and not outcome.points and (error := _find_syntax_error(run)):
         return f"The program does not compile:\n{error}"
+    if outcome.isolation.unsupported:  # the server does not say whether the test was a public one
+        return _UNSUPPORTED_MESSAGE
     if run.public_failure:
         return _describe_public_failure(run.public_failure)
     if any(case.score < 1 for case in run.cases):

@@ -90,6 +90,13 @@ def test_without_isolation_there_is_only_the_verdict(line):
     assert write_feedback(replace(uncompiled, compiler_output="secret")) == "Compile error."
 
 
+def test_an_unsupported_result_gets_fixed_advice_and_is_not_blamed_on_a_hidden_test():
+    run = summarize(CALLS, feedback="secret", test_isolation={"isolated": True, "unsupported": 1})
+
+    assert write_feedback(run).startswith("A test cannot judge this program. Return plain data")
+    assert "secret" not in write_feedback(run)
+
+
 def test_the_compilers_messages_are_shown_and_its_first_error_is_the_reason():
     run = summarize(STDIN, "compile_error", status="compile_failed")
     run = replace(run, compiler_output=COMPILER_OUTPUT)
