@@ -13,6 +13,7 @@ from accord.grader import python_source
 from accord.grader.options import TaskOptions
 from accord.grader.tasks.excerpts import shorten
 from accord.grader.tasks.kinds.base import RunMode
+from accord.grader.verdicts.outcomes import describe_score
 from accord.grader.verdicts.runs import PublicFailure, Run
 
 PASSED_MESSAGE = "All tests pass."
@@ -93,7 +94,9 @@ def _find_syntax_error(run: Run) -> str | None:
 def _describe_public_failure(failure: PublicFailure) -> str:
     case = failure.case
     verdict = (
-        f"score {case.score:.6g} of 1" if case.verdict == "ok" else case.verdict.replace("_", " ")
+        f"score {describe_score(case.score)}"
+        if case.verdict == "ok"
+        else case.verdict.replace("_", " ")
     )
     sections = {
         "Input": failure.test.input,

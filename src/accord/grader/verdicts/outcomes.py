@@ -172,7 +172,7 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
     is_out_of_range = line.get("feedback_check") == SCORE_RANGE_CHECK
     is_partial = line["verdict"] == "ok" and max_points is not None and points < max_points
     if is_partial and max_points and not is_out_of_range:
-        reason = f"Partial score: {points / max_points:.6g} of 1."
+        reason = f"Partial score: {describe_score(points / max_points)}."
 
     location = _LINE_PATTERN.fullmatch(line.get("feedback_location") or "")
     return SampleResult(
@@ -205,6 +205,16 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
         toolchain=line.get("toolchain"),
         sandbox=line.get("isolation"),
     )
+
+
+def describe_score(score: float) -> str:
+    """Return a partial score in words, which are never those for the full one.
+
+    >>> describe_score(1 / 3), describe_score(0.99999999)
+    ('0.333333 of 1', '0.99999999 of 1')
+    """
+    text = f"{score:.6g}"
+    return f"{score} of 1" if text == "1" else f"{text} of 1"
 
 
 def _read_count(label: str) -> int | None:
