@@ -350,7 +350,7 @@ class SandboxPool:
         """The number of tasks that reused an earlier task's sandbox."""
 
     def choose_ready_key(self, key: PoolKey, owner: str) -> PoolKey:
-        """Return the key if a sandbox with its cached modules is ready, or else the key without them.
+        """Return the key if a sandbox with its cached modules is ready, or else one that needs no new cache.
 
         If the owner's runs follow each other closely, such a sandbox becomes the spare, for a later run.
         """
@@ -361,12 +361,16 @@ class SandboxPool:
             if (used and used.owner == owner) or (spare and spare.key == key):
                 return key
 
+            # A new spare with other modules is used, and so kept. If it were replaced, tasks that alternate
+            # between two selections might never get either. A program does not see the difference.
+            is_similar = spare and spare.key.without_cache() == plain_key
+            if spare and is_similar and spare.key.preload.cached and spare.key not in self._used:
+                return spare.key
+
             last = self._used.get(plain_key)
             now = self._clock.monotonic()
             is_busy = last and last.owner == owner and now - last.idle_since < _SPARE_TTL_SECONDS
-            # Tasks that alternate between two selections must not keep replacing each other's spare.
-            is_awaited = spare and spare.key.preload.cached and spare.key not in self._used
-            if is_busy and not is_awaited and not self._closed:
+            if is_busy and not self._closed:
                 if spare:
                     self._to_destroy.append(self._spares.pop(key.slot).sandbox)
                 self._spare_requests[key.slot] = key

@@ -121,16 +121,42 @@ def test_tasks_with_different_preloads_keep_their_sandboxes(provider):
     assert set(open_each("bob")).isdisjoint(first)
 
 
-def test_a_single_run_never_waits_for_the_cache_but_later_ones_get_it(provider, monkeypatch):
+@pytest.fixture
+def new_provider(provider, monkeypatch):
+    """A provider without the spares of other tests, and whose own do not expire."""
     monkeypatch.setattr("accord.sandbox.pool._SPARE_TTL_SECONDS", 600)
+    with closing(LinuxSandboxProvider(SETTINGS, SystemClock(), FIRST_UID)) as own:
+        yield own
+
+
+def test_a_single_run_never_waits_for_the_cache_but_later_ones_get_it(new_provider):
     optional = Preload(cached=("heapq",), is_optional=True)
 
     def is_cached():
-        return "heapq" not in run(provider, f"{PRINT_EXECUTED}import heapq", preload=optional)[1]
+        return (
+            "heapq" not in run(new_provider, f"{PRINT_EXECUTED}import heapq", preload=optional)[1]
+        )
 
     assert not is_cached()
     poll_until(is_cached, 60)
     assert is_cached()
+
+
+def test_a_spare_with_other_modules_does_not_keep_single_runs_from_theirs(new_provider):
+    other, own = (Preload(cached=(name,), is_optional=True) for name in ("bisect", "heapq"))
+
+    def has_cached_spare():
+        return any(spare.key.preload.cached for spare in list(new_provider._pool._spares.values()))
+
+    def is_cached():
+        return "heapq" not in run(new_provider, f"{PRINT_EXECUTED}import heapq", preload=own)[1]
+
+    run(new_provider, "pass", preload=other)
+    poll_until(lambda: new_provider._pool._spares, 60)
+    run(new_provider, "pass", preload=other)
+    poll_until(has_cached_spare, 60)
+
+    poll_until(is_cached, 20)
 
 
 @pytest.mark.parametrize("cgroup", [SETTINGS.cgroup, "poll"])
