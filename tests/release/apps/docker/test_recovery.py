@@ -71,6 +71,12 @@ def is_waiting_for_input(executor_pid):
     return False
 
 
+def end_executor(server, number, command):
+    """Return once the command runs on the executor's successor, or has ended."""
+    pid = server.wait_replaced("executor", server.kill("executor", number))
+    poll_until(lambda: is_waiting_for_input(pid) or command.poll() is not None, 60)
+
+
 def interrupt(daemon, server, script="true", signals=(signal.SIGKILL,)):
     """Run a script, and end the executor before the command does. Return the exit code and the output."""
     command = ["sh", "-c", f"{script}; echo ready; exec {WAIT_FOR_INPUT}"]
@@ -85,8 +91,7 @@ def interrupt(daemon, server, script="true", signals=(signal.SIGKILL,)):
         output = process.stdout.readline()
 
         for number in signals:
-            pid = server.wait_replaced("executor", server.kill("executor", number))
-            poll_until(lambda pid=pid: is_waiting_for_input(pid) or process.poll() is not None, 60)
+            end_executor(server, number, process)
 
         output += process.communicate(b"end")[0]
     return process.returncode, output
