@@ -102,6 +102,10 @@ def read_archive(
             yield status, archive
     finally:
         process.abandon()
+        # The docker command only looks up a path's type before a copy, which is repeated itself. The
+        # status also has a modification time, which would differ.
+        if is_for_docker_command and not has_content:
+            process.forget()
 
 
 def parse_status(line: bytes, path: str) -> PathStatus:

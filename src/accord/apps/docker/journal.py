@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import itertools
+import math
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
@@ -75,7 +76,9 @@ class Entry:
         """True until it has a result or is given up, and again while it is repeated."""
         self.exit_code: int | None = None
         """None until the harness has its result."""
-        self.seconds = 0.0
+        self.opened_at = math.inf
+        self.ended_at = math.inf
+        """The monotonic times at which the harness made the call, and got its result."""
 
         self._input_path = input_path
         self.input_bytes = 0
@@ -93,7 +96,6 @@ class Entry:
     def check_repeatable(self) -> None:
         if self.obstacle:
             raise Unrepeatable(self.obstacle)
-        # The harness may be in a dialogue, whose pauses would be missing.
         if self.exit_code is None and self.input_bytes and not self.is_input_closed:
             raise Unrepeatable("was still getting input")
 
@@ -184,6 +186,10 @@ class Journal:
             entry.start_number = started.start_number
 
         self._forget_old(started.checkpoint_start_count or 0)
+
+    def forget(self, entry: Entry) -> None:
+        """Drop a read-only call whose result need not repeat."""
+        self._entries = [other for other in self._entries if other is not entry]
 
     def require_checkpoint(self, reason: str) -> None:
         """Allow a recovery only from a checkpoint that holds all that has started so far."""

@@ -25,6 +25,13 @@ MAX_RECOVERIES = 2
 _MIN_REPEAT_TIMEOUT_SECONDS = 60.0
 _REPEAT_TIMEOUT_FACTOR = 10
 """A repeated call may take this many times as long as before. The harness no longer has a timeout for it."""
+_MAX_PAUSE_SECONDS = 1.1
+"""This much of the pause after a call is repeated too.
+
+Python and make compare modification times in whole seconds, and would miss an edit by the next call.
+"""
+_MAX_INPUT_PAUSE_SECONDS = 0.5
+"""Input with a longer pause may be a dialogue. It would be repeated without its pauses."""
 
 
 class Recovery:
@@ -88,14 +95,18 @@ class Recovery:
         with contextlib.suppress(BadRequest):  # the response to an earlier attempt was lost
             workspace.call(lambda client: client.restore(workspace.id))
 
-        for entry in missing:
+        for entry, following in itertools.zip_longest(missing, missing[1:]):
             with entry.name_in_errors():
                 self._repeat(entry, lost.restart_count)
+
+            pause = following.opened_at - entry.ended_at if following else _MAX_PAUSE_SECONDS
+            self.clock.wait_event(threading.Event(), min(pause, _MAX_PAUSE_SECONDS))
         return lost.restart_count
 
     def _repeat(self, entry: Entry, restart_count: int) -> None:
         """Run a call that has ended before, and compare its result."""
-        timeout = max(_MIN_REPEAT_TIMEOUT_SECONDS, _REPEAT_TIMEOUT_FACTOR * entry.seconds)
+        seconds = entry.ended_at - entry.opened_at
+        timeout = max(_MIN_REPEAT_TIMEOUT_SECONDS, _REPEAT_TIMEOUT_FACTOR * seconds)
         entry.is_open = True
         entry.rewind()
 
@@ -158,12 +169,12 @@ class JournaledProcess:
         obstacle: str | None = None,
     ) -> None:
         self._recovery = recovery
-        self._started_at = recovery.clock.monotonic()
         self._restart_lock = threading.Lock()
         self.has_ended = False
 
         with recovery.lock:
             self._entry = recovery.journal.open(description, start, is_read_only=is_read_only)
+        self._entry.opened_at = recovery.clock.monotonic()
         if obstacle:
             self._entry.forbid(obstacle)
 
@@ -205,7 +216,7 @@ class JournaledProcess:
                 raise Interrupted("A recovery has undone the call before its result was noted.")
             entry.check_end(self.end.shell_exit_code)
             entry.exit_code = self.end.shell_exit_code
-            entry.seconds = recovery.clock.monotonic() - self._started_at
+            entry.ended_at = recovery.clock.monotonic()
             entry.is_open = False
         self.has_ended = True
 
@@ -244,10 +255,26 @@ class JournaledProcess:
                     break
 
     def _store_input(self, chunks: Iterable[bytes], *, closes: bool) -> Iterator[bytes]:
-        for chunk in chunks:
-            self._entry.store_input(chunk)
-            yield chunk
-        self._entry.is_input_closed = closes
+        entry = self._entry
+        clock = self._recovery.clock
+
+        asked_at = clock.monotonic()
+        for chunk in itertools.chain(chunks, [None]):
+            if self.has_ended:  # the connection closes afterwards, which the process has not seen
+                return
+            if clock.monotonic() - asked_at > _MAX_INPUT_PAUSE_SECONDS:
+                entry.forbid("got input after a pause")
+
+            if chunk is None:
+                entry.is_input_closed = closes
+            else:
+                entry.store_input(chunk)
+                yield chunk
+            asked_at = clock.monotonic()
+
+    def forget(self) -> None:
+        with self._recovery.lock:
+            self._recovery.journal.forget(self._entry)
 
     def discard_output(self) -> None:
         """Let the executor drop the output instead of sending it."""

@@ -100,9 +100,9 @@ def interrupt(daemon, server, script="true", signals=(signal.SIGKILL,)):
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT], ids=["kill", "stop"])
 def test_each_call_takes_effect_once_and_in_order(daemon, server, tmp_path, number):
     (tmp_path / "copied").write_text("copied\n")
-    run(daemon, "echo command >> /log; echo out; echo error >&2; exit 3")
+    run(daemon, "touch /new; echo command >> /log; echo out; echo error >&2; exit 3")
     daemon.run("echo input | docker exec -i box sh -c 'cat >> /log'")
-    daemon.run(f"docker cp {tmp_path / 'copied'} box:/copied; docker cp box:/copied -")
+    daemon.run(f"docker cp {tmp_path / 'copied'} box:/; docker cp box:/copied -")
 
     result = interrupt(daemon, server, "cat /copied /dev/shm/state >> /log", [number])
 
@@ -147,12 +147,41 @@ def test_a_file_that_the_harness_has_read_must_repeat(daemon, server):
     assert "printed something else when it was repeated: copy from" in run(daemon, "true")
 
 
-def test_a_terminal_is_not_repeated(daemon, server):
-    daemon.run("docker exec -t box true")
+def test_a_call_after_a_pause_does_not_run_in_the_same_second_as_the_one_before(daemon, server):
+    run(daemon, "touch /first")
+
+    server.kill("executor")
+    poll_until(daemon.read_records)
+
+    assert run(daemon, "echo $(($(date +%s) > $(stat -c %Y /first)))") == "1"
+
+
+def test_a_repeated_call_gets_no_end_of_input_that_it_did_not_have(daemon, server):
+    script = "timeout 0.2 cat; echo $? > /status"
+    argv = ["docker", "exec", "-i", "box", "sh", "-c", f"{script}; sleep 1.5"]
+    with subprocess.Popen(argv, env=daemon.env, stdin=subprocess.PIPE) as process:
+        process.wait()
 
     server.kill("executor")
 
-    assert "had a terminal" in run(daemon, "true")
+    assert run(daemon, "cat /status") == "143"
+
+
+@pytest.mark.parametrize(
+    ("command", "cause"),
+    [
+        ("docker exec -t box true", "had a terminal"),
+        ("docker exec -d box sleep 600", "was detached"),
+        ("(echo a; sleep 2; echo b) | docker exec -i box cat", "got input after a pause"),
+    ],
+    ids=["terminal", "detached", "dialogue"],
+)
+def test_a_call_that_depends_on_time_is_not_repeated(daemon, server, command, cause):
+    daemon.run(command)
+
+    server.kill("executor")
+
+    assert cause in run(daemon, "true")
     assert list_events(daemon) == ["loss"]
 
 
