@@ -107,7 +107,7 @@ class WorkspaceLost(ContainerEnded):
 
 
 class _Unplaceable(Unavailable):
-    """No executor can run the workspace any more, however long the request waits."""
+    """The workspace has run before, but gets no new sandbox, however long the request waits."""
 
 
 class WorkspaceGone(NotFound):
@@ -201,6 +201,9 @@ class Session:
                 if reply.outcome is CallState.DONE:
                     return msgspec.msgpack.decode(reply.result, type=result_type)
                 if reply.outcome is CallState.FAILED:
+                    # If it has run before, the request is not at fault.
+                    if reply.has_failed_start and self.workspace.sequence:
+                        raise _Unplaceable(reply.message)
                     raise rebuild_error(reply)
 
                 if reply.outcome is CallState.PENDING or reply.is_moving:
