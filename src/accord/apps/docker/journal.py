@@ -96,8 +96,6 @@ class Entry:
     def check_repeatable(self) -> None:
         if self.obstacle:
             raise Unrepeatable(self.obstacle)
-        if self.exit_code is None and self.input_bytes and not self.is_input_closed:
-            raise Unrepeatable("was still getting input")
 
     def store_input(self, data: bytes) -> None:
         if self.input_bytes + len(data) > MAX_STORED_INPUT_BYTES:

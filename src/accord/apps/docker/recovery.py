@@ -30,8 +30,10 @@ _MAX_PAUSE_SECONDS = 1.1
 
 Python and make compare modification times in whole seconds, and would miss an edit by the next call.
 """
-_MAX_INPUT_PAUSE_SECONDS = 0.5
+_MAX_INPUT_PAUSE_SECONDS = 0.1
 """Input with a longer pause may be a dialogue. It would be repeated without its pauses."""
+_LEFT_PROCESS = "left a process running"
+"""A server that is started again, for example, might not be ready for the next call."""
 
 
 class Recovery:
@@ -131,9 +133,8 @@ class Recovery:
             raise Unrepeatable("lost its result when it was repeated") from error
         entry.check_end(process.end.shell_exit_code)
 
-        # A server would not be ready for the next call, which used to come after a pause.
         if process.end.has_other_processes:
-            raise Unrepeatable("left a process running")
+            raise Unrepeatable(_LEFT_PROCESS)
         entry.is_open = False
 
     def feed_again(self, process: Process, entry: Entry) -> None:
@@ -215,6 +216,8 @@ class JournaledProcess:
             if self._process.restart_count != recovery.restart_count:
                 raise Interrupted("A recovery has undone the call before its result was noted.")
             entry.check_end(self.end.shell_exit_code)
+            if self.end.has_other_processes:
+                entry.forbid(_LEFT_PROCESS)
             entry.exit_code = self.end.shell_exit_code
             entry.ended_at = recovery.clock.monotonic()
             entry.is_open = False
@@ -234,6 +237,9 @@ class JournaledProcess:
         with self._restart_lock, entry.name_in_errors():
             entry.check_repeatable()
             has_all_input = entry.is_input_closed
+            if entry.input_bytes and not has_all_input:
+                raise Unrepeatable("was still getting input")
+
             entry.rewind()
             try:
                 self._process = recovery.start(entry.start, entry)

@@ -117,9 +117,8 @@ def test_each_call_takes_effect_once_and_in_order(daemon, server, tmp_path, numb
     [
         ("true", RANDOM, "printed something else"),
         (RANDOM, "true", "printed something else"),
-        ("sleep 600 > /dev/null 2>&1 &", "true", "left a process running"),
     ],
-    ids=["open call", "ended call", "background process"],
+    ids=["open call", "ended call"],
 )
 def test_a_call_that_does_not_repeat_is_a_loss(daemon, server, earlier, script, cause):
     run(daemon, earlier)
@@ -171,10 +170,11 @@ def test_a_repeated_call_gets_no_end_of_input_that_it_did_not_have(daemon, serve
     ("command", "cause"),
     [
         ("docker exec -t box true", "had a terminal"),
+        ("docker exec box sh -c 'sleep 600 > /dev/null 2>&1 &'", "left a process running"),
         ("docker exec -d box sleep 600", "was detached"),
         ("(echo a; sleep 2; echo b) | docker exec -i box cat", "got input after a pause"),
     ],
-    ids=["terminal", "detached", "dialogue"],
+    ids=["terminal", "background process", "detached", "dialogue"],
 )
 def test_a_call_that_depends_on_time_is_not_repeated(daemon, server, command, cause):
     daemon.run(command)
@@ -183,6 +183,34 @@ def test_a_call_that_depends_on_time_is_not_repeated(daemon, server, command, ca
 
     assert cause in run(daemon, "true")
     assert list_events(daemon) == ["loss"]
+
+
+def test_a_command_with_half_of_its_input_is_not_repeated(daemon, server):
+    argv = ["docker", "exec", "-i", "box", "cat"]
+    with subprocess.Popen(
+        argv, env=daemon.env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
+    ) as process:
+        assert process.stdin
+        assert process.stdout
+        process.stdin.write(b"half\n")
+        process.stdout.readline()
+
+        server.kill("executor")
+
+        assert process.wait() != 0
+    assert "input" in daemon.read_records()[-1]["cause"]
+
+
+def test_a_move_does_not_drop_the_end_of_a_shells_input(server):
+    with open_daemon(server.url, "--memory", "64M") as daemon:
+        argv = ["docker", "run", "-i", "--name", "box", "test", "sh"]
+        with subprocess.Popen(argv, env=daemon.env, stdin=subprocess.PIPE) as process:
+            poll_until(lambda: run(daemon, "echo started") == "started")
+
+            server.kill("executor")
+            process.communicate(timeout=60)
+
+        assert process.returncode == 0 or "loss" in list_events(daemon)
 
 
 def test_a_container_is_recovered_only_twice(daemon, server):

@@ -153,13 +153,10 @@ def test_input_is_kept_until_a_checkpoint_holds_its_call(journal, tmp_path):
     assert not any(tmp_path.iterdir())
 
 
-@pytest.mark.parametrize(
-    ("size", "cause"), [(1, "still getting input"), (MAX_STORED_INPUT_BYTES + 1, "16 MiB")]
-)
-def test_input_must_be_complete_and_small(journal, size, cause):
-    start(journal, 1).store_input(bytes(size))
+def test_a_call_with_too_much_input_is_not_repeated(journal):
+    start(journal, 1).store_input(bytes(MAX_STORED_INPUT_BYTES + 1))
 
-    with pytest.raises(Unrepeatable, match=cause):
+    with pytest.raises(Unrepeatable, match="16 MiB"):
         journal.roll_back(0)
 
 
