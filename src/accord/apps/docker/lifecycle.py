@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 import posixpath
 import re
+import shlex
 from collections.abc import Collection
 
 import msgspec
@@ -17,10 +18,13 @@ KILLED_EXIT_CODE = End(signal=SIGKILL).shell_exit_code
 DAEMON_ERROR_EXIT_CODE = 125
 """What ``docker run`` exits with if the daemon fails."""
 _CRASH_SIGNALS = frozenset(map(parse_signal, ("ILL", "TRAP", "ABRT", "BUS", "FPE", "SEGV", "SYS")))
-_WAITING_PATTERN = re.compile(
-    r"([\w/]*/)?(sleep (inf|infinity|[\d.]+[smhd]?)|tail -[fF] /dev/null)"
-)
+_DIRECTORY = r"([\w/.-]*/)?"
+_SLEEP = r"sleep (inf|infinity|[\d.]+[smhd]?)"
+_WAITING_PATTERN = re.compile(rf"{_DIRECTORY}({_SLEEP}|tail -[fF] /dev/null|cat|node)")
+_PYTHON_PATTERN = re.compile(rf"{_DIRECTORY}python[\d.]*")
+_LOOP_PATTERN = re.compile(rf"while (true|:) ?; ?do {_SLEEP} ?; ?done;?")
 _SHELLS = ("sh", "ash", "bash", "dash")
+_SHELL_PATTERN = re.compile(rf"{_DIRECTORY}({'|'.join(_SHELLS)})")
 _SHELL_OPTION_PATTERN = re.compile(r"-[il]+|--login|--noprofile|--norc")
 _SCRIPT_OPTION_PATTERN = re.compile(r"-[ceilux]+")
 
@@ -87,7 +91,7 @@ _NEXT_STATES = {
 
 
 class IdleCommand(msgspec.Struct, frozen=True):
-    """A command that only keeps its container alive. It is a single process."""
+    """A command that only keeps its container alive."""
 
     argv: tuple[str, ...]
     restart_argv: tuple[str, ...]
@@ -99,25 +103,33 @@ class IdleCommand(msgspec.Struct, frozen=True):
 
 
 def find_idle_command(argv: tuple[str, ...]) -> IdleCommand | None:
-    """Return None unless a command only waits. A shell without a script does until it gets input."""
+    """Return None unless a command only waits. One that reads its input does until it gets some."""
     if _WAITING_PATTERN.fullmatch(" ".join(argv)):
         return IdleCommand(argv, argv)
+    if _PYTHON_PATTERN.fullmatch(" ".join(argv)):
+        return IdleCommand(argv, (*argv, "-S"))
 
     program, *arguments = argv
-    name = posixpath.basename(program)
-    if name not in _SHELLS:
+    if not _SHELL_PATTERN.fullmatch(program):
         return None
     if all(map(_SHELL_OPTION_PATTERN.fullmatch, arguments)):
-        no_profile = ("--noprofile", "--norc") if name == "bash" else ()
+        no_profile = ("--noprofile", "--norc") if posixpath.basename(program) == "bash" else ()
         return IdleCommand(argv, (program, *no_profile))
 
     *options, script = arguments
-    is_script = "c" in "".join(options) and all(map(_SCRIPT_OPTION_PATTERN.fullmatch, options))
-    script = script.removeprefix("exec ")
-    if is_script and _WAITING_PATTERN.fullmatch(script):
-        # An old dash would otherwise stay, as the parent of the command.
-        return IdleCommand((program, *options, f"exec {script}"), (program, "-c", f"exec {script}"))
-    return None
+    if "c" not in "".join(options) or not all(map(_SCRIPT_OPTION_PATTERN.fullmatch, options)):
+        return None
+    if _LOOP_PATTERN.fullmatch(script):
+        return IdleCommand(argv, (program, "-c", script))
+
+    inner = find_idle_command((*script.removeprefix("exec ").split(" "),))
+    if inner is None:
+        return None
+    # Without exec, an old dash would stay, as the parent of the command.
+    return IdleCommand(
+        (program, *options, f"exec {shlex.join(inner.argv)}"),
+        (program, "-c", f"exec {shlex.join(inner.restart_argv)}"),
+    )
 
 
 class Ending(msgspec.Struct, frozen=True, kw_only=True):

@@ -184,6 +184,19 @@ def test_a_shell_survives_an_agents_kill_until_it_has_had_input(daemon):
     assert LOST + "workspace" in daemon.finish()[1]
 
 
+@pytest.mark.parametrize("command", ["cat", "sh -c 'while true; do sleep 600; done'"])
+def test_other_commands_without_state_survive_an_agents_kill(daemon, command):
+    daemon.run(f"docker run -di --name box test {command}")
+    list_pids = f"docker exec box pidof {command.split()[0]}"
+    first_pids = daemon.run(list_pids)
+
+    daemon.run("docker exec box kill -9 -1")
+
+    poll_until(lambda: daemon.run(list_pids) not in ("", first_pids))
+    assert daemon.run("docker exec box echo alive") == "alive"
+    assert daemon.read_records() == []
+
+
 def test_an_idle_command_that_fails_when_it_starts_again_is_a_loss(daemon):
     script = "rm /bin/sleep; printf '#!/bin/sh\\nexit 127' > /bin/sleep; chmod +x /bin/sleep"
     daemon.run(f"{START}; docker exec box sh -c {shlex.quote(script)}")

@@ -90,6 +90,11 @@ def test_a_state_has_dockers_name(state, has_started, status):
         ("bash -lc 'sleep infinity'", "bash -c 'exec sleep infinity'"),
         ("/bin/bash -l", "/bin/bash --noprofile --norc"),
         ("sh", "sh"),
+        ("sh -c 'exec /bin/bash -l'", "sh -c 'exec /bin/bash --noprofile --norc'"),
+        ("cat", "cat"),
+        ("node", "node"),
+        ("/usr/bin/python3.11", "/usr/bin/python3.11 -S"),
+        ("sh -lc 'while :; do sleep 9; done'", "sh -c 'while :; do sleep 9; done'"),
     ],
 )
 def test_a_command_that_only_waits_can_be_replaced_without_a_profile(command, replacement):
@@ -102,7 +107,10 @@ def test_a_command_that_only_waits_can_be_replaced_without_a_profile(command, re
 @pytest.mark.parametrize(
     "command",
     [
-        "python",
+        "python app.py",
+        "cat fifo",
+        "sh -c '$(server)/bash'",
+        "sh -c 'while true; do server; sleep 1; done'",
         "tail -f log",
         "bash run.sh",
         "bash 'sleep 5'",
