@@ -197,6 +197,13 @@ def test_other_commands_without_state_survive_an_agents_kill(daemon, command):
     assert daemon.read_records() == []
 
 
+def test_a_lost_container_can_be_stopped_and_then_removed(daemon):
+    daemon.run(f"{START}; docker exec box tail /dev/zero")
+
+    assert daemon.run("docker stop box && docker rm box && docker ps -aq") == "box\nbox"
+    assert daemon.finish()[0] == 69
+
+
 def test_an_idle_command_that_fails_when_it_starts_again_is_a_loss(daemon):
     script = "rm /bin/sleep; printf '#!/bin/sh\\nexit 127' > /bin/sleep; chmod +x /bin/sleep"
     daemon.run(f"{START}; docker exec box sh -c {shlex.quote(script)}")
