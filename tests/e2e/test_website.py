@@ -68,6 +68,19 @@ def test_the_editor_indents_and_takes_the_language_of_a_file(page: Page, tmp_pat
     expect(page.get_by_label("Output (stdout)")).to_have_text("from a file\n")
 
 
+def test_an_opened_file_keeps_its_name_for_custom_commands(page: Page, tmp_path: Path) -> None:
+    (tmp_path / "job.py").write_text("print('found')\n")
+    open_form(page)
+
+    page.locator("#files").set_input_files(tmp_path / "job.py")
+    expect(page.locator("#file_name")).to_have_value("job.py")
+    page.get_by_text("Custom commands", exact=True).click()
+    page.locator("#execute").fill("python3 job.py")
+    page.get_by_role("button", name="Run", exact=True).click()
+
+    expect(page.get_by_label("Output (stdout)")).to_have_text("found\n")
+
+
 def test_output_is_seen_while_the_program_runs_and_cancel_ends_it(page: Page) -> None:
     submit(page, LIVE_PROGRAM)
     live = page.locator("#live-output")

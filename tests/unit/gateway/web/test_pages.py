@@ -119,6 +119,19 @@ def test_form_accepts_a_zip_with_custom_commands(site: Site) -> None:
     assert (spec.language, spec.compile.command, spec.execute.command) == (None, "make", "./main")
 
 
+def test_with_custom_commands_the_files_of_the_form_keep_their_paths(site: Site) -> None:
+    def list_paths(**fields: Any) -> set[str]:
+        assert submit(site, **fields).status_code == 303
+        source = site.executor.take().task.spec.source
+        assert source is not None
+        return set(source.files)
+
+    uploads = [(io.BytesIO(b"1"), path) for path in ("src/job.py", "../data.csv")]
+    assert list_paths(files=uploads, execute="true") == {"src/job.py", "data.csv"}
+    assert list_paths(source="1", file_name="test_a.py", execute="true") == {"test_a.py"}
+    assert list_paths(source="1", file_name="test_a.py") == {"main.py"}
+
+
 def test_language_is_detected_from_uploaded_files(site: Site) -> None:
     assert (
         submit(site, files=(io.BytesIO(b"int main() {}"), "sum.cc"), source="old").status_code
@@ -145,6 +158,7 @@ def test_language_is_detected_from_uploaded_files(site: Site) -> None:
         ({"source": "x", "memory": "1e11"}, "limits.memory must lie between"),
         ({"source": "x", "language": "cobol"}, "There is no language"),
         ({"files": (io.BytesIO(b"nonsense"), "x.zip")}, "not a zip file"),
+        ({"files": [(io.BytesIO(b"1"), f"{d}/main.py") for d in "ab"]}, "the same name"),
         ({"source": "x", "flags": "-O2"}, "This language has no compiler"),
         ({"source": "x", "language": "c", "flags": "'"}, "close the quotation mark"),
         ({"source": "x", "compile": "make", "flags": "-O2"}, "into your compile command"),

@@ -143,10 +143,14 @@ def _set_dotted_field(document: dict[str, Any], name: str, value: str) -> None:
 
 def file_to_field_value(file: FileStorage, name: str) -> object:
     """Return an uploaded file as the value of the field ``name``. A source is checked for being a zip."""
-    path = posixpath.normpath(file.filename) if file.filename else ""
-    is_outside = path.startswith(("/", "../"))
-    part = FilePart(file.stream, posixpath.basename(path) if is_outside else path)
+    part = FilePart(file.stream, read_upload_path(file))
     return {"zip": part} if name == "source" and _is_zip(file) else part
+
+
+def read_upload_path(file: FileStorage) -> str:
+    """Return an upload's relative path, or its last part if it leads outside the working directory."""
+    path = posixpath.normpath(file.filename) if file.filename else ""
+    return posixpath.basename(path) if path.startswith(("/", "../")) else path
 
 
 def _is_zip(part: FileStorage) -> bool:

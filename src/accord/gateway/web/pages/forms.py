@@ -15,7 +15,7 @@ from accord.core.model.result import Content
 from accord.core.model.spec import type_tag
 from accord.core.model.task import Task
 from accord.gateway.api.intake.contents import FilePart
-from accord.gateway.api.intake.uploads import file_to_field_value
+from accord.gateway.api.intake.uploads import file_to_field_value, read_upload_path
 from accord.gateway.api.languages import find_language
 from accord.gateway.api.responses import read_content
 from accord.gateway.api.tasks import get_task_for_update, retry_task
@@ -32,14 +32,20 @@ def parse_program(request: Request) -> dict[str, Any]:
     """Return the form's language and source.
 
     Uploaded files take precedence over the editor's text, and their names over the selected language.
+    Raises Invalid.
     """
     language = request.form.get("language")
+    has_own_command = any(request.form.get(step, "").strip() for step in ("compile", "execute"))
     files = [file for file in request.files.getlist("files") if file.filename]
+    source: object
     if not files:
-        text = normalize_newlines(request.form.get("source", ""))
+        source = normalize_newlines(request.form.get("source", ""))
+        if source and has_own_command and (path := request.form.get("file_name", "").strip()):
+            source = {"files": {path: source}}
         return {
-            name: value for name, value in {"language": language, "source": text}.items() if value
+            name: value for name, value in {"language": language, "source": source}.items() if value
         }
+
     names = [(file.filename or "").rpartition("/")[2] for file in files]
     detected_language = (
         language_from_files(names) if len(files) > 1 else language_from_suffix(names[0])
@@ -51,9 +57,15 @@ def parse_program(request: Request) -> dict[str, Any]:
         is_related = PRESETS[detected_language].file.endswith(selected.suffixes)
         if has_its_suffix or is_related or selected.file in names:
             detected_language = language
+
     source = file_to_field_value(files[0], "source")
     if len(files) > 1:
-        source = {"files": {n: FilePart(f.stream) for n, f in zip(names, files, strict=True)}}
+        paths = list(map(read_upload_path, files)) if has_own_command else names
+        if len(set(paths)) < len(paths):
+            raise Invalid(
+                "Two files have the same name. Open a zip archive instead.", field="source"
+            )
+        source = {"files": {p: FilePart(f.stream) for p, f in zip(paths, files, strict=True)}}
     return {"source": source} | ({"language": detected_language or language} if language else {})
 
 

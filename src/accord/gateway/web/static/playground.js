@@ -70,6 +70,7 @@ async function openFiles(list) {
     files.files = list;
   } else {
     editor.write(text);
+    if (form.elements.file_name) form.elements.file_name.value = file.name; // custom commands find it by its name
     files.value = "";
   }
   showSelectedFiles();
