@@ -50,6 +50,8 @@ SENDERS = [send_from_command_line, send_from_client, send_as_upload]
         ("Job.java", "java", {"execute": "java Job"}, ["Job.java"]),
         ("prog.go", "go", {"execute": "./main 3"}, ["prog.go"]),
         ("src/prog.go", "go", {"execute": "./main 3"}, ["src/prog.go", "main.go"]),
+        (".prog.c", "c", {"execute": "./main 3"}, [".prog.c", "main.c"]),
+        (".Job.java", "java", {"execute": "java Job"}, [".Job.java"]),
         ("prog.rs", "rust", {"execute": "./main 3"}, ["prog.rs", "main.rs"]),
         ("prog.hs", "haskell", {"execute": "./main 3"}, ["prog.hs", "main.hs"]),
         ("prog.c", "cpp", {"execute": "./main 3"}, ["prog.c", "main.cpp"]),

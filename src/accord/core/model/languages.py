@@ -205,8 +205,9 @@ class Preset(_Table, frozen=True, kw_only=True):
         >>> [PRESETS[name].compiles_in_place(f"src/a.{name}") for name in ("c", "go", "nim")]
         [True, False, False]
         """
-        # Rust starts from main.rs, and Go compiles only the working directory.
-        is_searched = self.name != "rust" and not (self.name == "go" and "/" in path)
+        # Rust starts from main.rs, Go compiles only the working directory, and some skip hidden paths.
+        is_hidden = self.name in ("c", "cpp", "go") and "/." in f"/{path}"
+        is_searched = not (is_hidden or self.name == "rust" or (self.name == "go" and "/" in path))
         has_suffix = path.endswith(self.suffixes)
         return path == self.file or (bool(self.compile_all) and has_suffix and is_searched)
 
