@@ -22,6 +22,7 @@ from accord.gateway.http.auth import (
     bearer_token,
     explicit_compat_secret,
     is_token_required,
+    request_secret,
     uses_cookie_auth,
 )
 
@@ -40,8 +41,8 @@ def check_csrf(request: Request, settings: GatewaySettings, *, is_browser_api: b
         _check_host(request, settings.port)
         if not is_admitted:
             _check_same_origin(request, settings)
-    elif is_admitted and explicit_compat_secret(request):
-        return  # that token decides who the caller is, and the browser has not added it
+    elif is_admitted and (explicit_compat_secret(request) or not request_secret()):
+        return  # authentication decides, with no credentials that the browser has added
     elif uses_cookie_auth() and request.method in SAFE_METHODS:
         # Check only the Origin header, because following a link from another site is legitimate.
         _check_same_origin(request, settings, "HTTP_ORIGIN")

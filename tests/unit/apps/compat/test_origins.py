@@ -41,7 +41,7 @@ def test_without_tokens_a_named_origin_is_admitted_on_a_loopback_host(local: Sit
 
         assert local.post(path, json={}, headers=OTHER_PAGE).status_code == 403
         assert local.post(path, json={}, headers=PAGE | {"Host": "evil.org"}).status_code == 403
-        assert local.post(path, json={}, headers=PAGE | {"Via": "proxy"}).status_code == 403
+        assert local.post(path, json={}, headers=PAGE | {"Via": "proxy"}).status_code == 401
 
 
 def test_without_tokens_a_named_origin_gets_no_other_api(local: Site) -> None:
@@ -82,7 +82,7 @@ def test_with_tokens_nothing_that_a_browser_adds_by_itself_counts(guarded: Site)
     def submit(headers: dict[str, str]) -> int:
         return guarded.post("/submissions", json={}, headers=PAGE | headers).status_code
 
-    assert (submit({}), submit(basic)) == (403, 403)
+    assert (submit({}), submit(basic)) == (401, 403)
     guarded.client.set_cookie(TOKEN_COOKIE, token, domain="127.0.0.1")
     assert (submit({}), submit({"X-RapidAPI-Key": ""})) == (403, 403)
     assert submit({"X-RapidAPI-Key": "wrong"}) == 401
