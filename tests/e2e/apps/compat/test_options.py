@@ -65,7 +65,8 @@ def run_project(url: str, files: dict[str, str]) -> Any:
 
 def test_a_multi_file_program_may_name_judge0s_compilers_by_path(url):
     files = {
-        "run": "/usr/local/python-3.8.1/bin/python3 main.py; bin/more.sh",
+        "compile": 'PATH=/usr/local/gcc-9.2.0/bin:$PATH mkdir -p "$PWD"/files/a ${PWD}/files/b',
+        "run": "${PYTHON:-/usr/local/python-3.8.1/bin/python3} main.py; bin/more.sh",
         "bin/more.sh": "#!/usr/local/bash-5.0/bin/bash\necho 43",
         "main.py": "print(42)",
     }
@@ -76,6 +77,8 @@ def test_a_multi_file_program_may_name_judge0s_compilers_by_path(url):
     "script",
     [
         "/usr/local/python-2.7.17/bin/python2 a.py",
+        "JAVA_HOME=/usr/local/openjdk13; $JAVA_HOME/bin/javac A.java",
+        "/usr/local/openjdk13/bin/javac -classpath .:/files/gson-2.11.0.jar A.java",
         "/usr/local/gcc-9.2.0/bin/gcc a.c; /usr/local/openjdk13/bin/javac A.java",
     ],
 )

@@ -19,12 +19,23 @@ from accord.core.model.errors import Invalid
 _MAX_SCRIPTS = 200
 _MAX_SCRIPT_BYTES = 256 << 10
 _SCRIPT_NAME_PATTERN = re.compile(r"compile|run|[Mm]akefile|CMakeLists\.txt|.*\.(sh|mk)")
-_PROGRAM_PATH_PATTERN = re.compile(
-    rb"(?P<shebang>\A#! ?)?(?<![\w./-])/usr/local/"
-    rb"(?:bash|d|elixir|erlang|fbc|fpc|gcc|ghc|go|gprolog|groovy|kotlin|lua|mono|nasm|nim|node|ocaml"
-    rb"|octave|openjdk|php|python|r|ruby|rust|sbcl|scala|swift)-?\d[\d.]{0,20}/"
-    rb"(?:(?:[\w.-]{1,30}/)?bin(?:64)?/|(?=luac?53))(?P<program>[\w.+-]{1,50})"
+_INSTALL_DIR = (
+    rb"/usr/local/(?:bash|clojure|d|elixir|erlang|fbc|fpc|gcc|ghc|gnucobol|go|gprolog|groovy|kotlin|lua"
+    rb"|mono|nasm|nim|node|ocaml|octave|openjdk|php|python|r|ruby|rust|sbcl|scala|swift)-?\d[\d.]{0,20}+"
 )
+_PATH_START = rb"""(?<![\w./~*})])(?<![^\s=]["'])"""
+"""An absolute path does not continue a word, as those in ``${PWD}/files`` and ``"$PWD"/files`` do."""
+_PROGRAM_PATH_PATTERN = re.compile(
+    rb"(?P<shebang>\A#! ?)?%b(?:%b/(?:[\w.-]{1,30}/)?bin(?:64)?|/usr/local/bin(?=/(?:jar|javac?)\b))/"
+    rb"(?P<program>[\w.+-]{1,50})" % (_PATH_START, _INSTALL_DIR)
+)
+_OTHER_PATH_PATTERN = re.compile(
+    rb"%b(?:%b|/usr/local/dotnet-sdk|/usr/bin/clang(?:\+\+)?-7|/files/)[\w./+-]{0,100}"
+    % (_PATH_START, _INSTALL_DIR)
+)
+"""The paths that have no replacement. Judge0's hosted service has libraries in ``/files``."""
+_SEARCH_PATH_PATTERN = re.compile(rb"(?:\b(?:LD_LIBRARY_)?PATH=|-L|-rpath[,=])\S*")
+"""A list of directories to search, in which a missing one does no harm."""
 _PROGRAMS_BY_LANGUAGE = {
     "bash": ("bash",),
     "c": ("gcc",),
@@ -68,7 +79,8 @@ class AdaptedScripts(msgspec.Struct, frozen=True):
 def adapt_scripts(archive: IO[bytes]) -> AdaptedScripts:
     """Read the shell scripts and build files of a checked zip archive, and replace Judge0's paths.
 
-    Raises Invalid if no single toolchain has the programs that they name.
+    Raises Invalid if no single toolchain has the programs that they name, or if they need another path
+    of Judge0's.
     """
     files = {}
     languages: set[str] = set()
@@ -76,6 +88,10 @@ def adapt_scripts(archive: IO[bytes]) -> AdaptedScripts:
         if matches := list(_PROGRAM_PATH_PATTERN.finditer(script)):
             languages.update(_find_language(match, path) for match in matches)
             files[path] = _PROGRAM_PATH_PATTERN.sub(_replace_path, script)
+        if other := _OTHER_PATH_PATTERN.search(
+            _SEARCH_PATH_PATTERN.sub(b"", files.get(path, script))
+        ):
+            raise _missing_path_error(other, path)
 
     languages -= {"bash", *map(_INCLUDED_LANGUAGE.get, languages)}
     if len(languages) > 1:
@@ -112,12 +128,16 @@ def _read_entry(archive: zipfile.ZipFile, entry: zipfile.ZipInfo) -> bytes:
 
 def _find_language(match: re.Match[bytes], script_path: str) -> str:
     if (language := _LANGUAGE_BY_PROGRAM.get(match["program"].decode())) is None:
-        raise Invalid(
-            f"{script_path[:100]} names {match[0].decode()}, which only Judge0 has. Name a program "
-            "that this server has, without its directory",
-            field="additional_files",
-        )
+        raise _missing_path_error(match, script_path)
     return language
+
+
+def _missing_path_error(match: re.Match[bytes], script_path: str) -> Invalid:
+    return Invalid(
+        f"{script_path[:100]} names {match[0].decode()}, which only Judge0 has. Name a program "
+        "that this server has, without its directory, and put any other file into the archive",
+        field="additional_files",
+    )
 
 
 def _replace_path(match: re.Match[bytes]) -> bytes:
