@@ -20,7 +20,7 @@ CODECONTESTS_FIELDS = ("public_tests", "private_tests", "generated_tests", "hidd
 
 _CODECONTESTS_PLUS_FIELDS = ("true_positive_rate", "correct_submissions", "generator_cmd")
 _LIVECODEBENCH = Harness(prelude="LiveCodeBench", seconds=6.0)
-_APPS = Harness(prelude="APPS", seconds=4.0, wraps_results="maybe", ignores_text_limits=True)
+_APPS = Harness(prelude="APPS", seconds=4.0, wraps_results="maybe")
 _CODECONTESTS = Harness(prelude="none", seconds=10.0)
 _NEMO_GYM = Harness(prelude="all", seconds=10.0)
 _TRAINING_SETS = Harness(prelude="all", seconds=6.0, wraps_results="maybe")
@@ -120,8 +120,6 @@ def read_inputs_and_outputs(source: ProblemSource) -> Tests:
     tests = source.value
     first = tests[0] if isinstance(tests, list) else tests
     harness = _NEMO_GYM if "verifier_metadata" in source.row.fields else _TRAINING_SETS
-    if "verification_info" in source.row.fields:  # PrimeIntellect has kept TACO's metadata
-        harness = replace(harness, ignores_text_limits=True)
     if first.get("testtype"):  # they were copied from LiveCodeBench
         harness = replace(harness, wraps_results="never")
     elif isinstance(tests, dict) and tests.get("type") == "function_call":  # ScaleBox's

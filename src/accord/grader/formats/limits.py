@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import sys
 
+from accord.core.model.limits import MIB
 from accord.grader.errors import DataError, MissingField
 from accord.grader.formats.encodings import convert
-from accord.grader.formats.fields import LIMIT_UNITS, Row, is_blank
+from accord.grader.formats.fields import LIMIT_UNITS, is_blank
+from accord.grader.formats.sources import ProblemSource
+
+_INTERPRETER_BYTES = 32 * MIB
+"""This is added to a problem's own memory limit, as in CodeContests' harness."""
+_MAX_MEMORY_BYTES = 4096 * MIB
 
 
-def read_limit(row: Row, name: str, *, may_ignore: bool) -> float | None:
+def read_limit(source: ProblemSource, name: str) -> float | None:
     """Return ``time_limit`` in seconds or ``memory_limit`` in bytes, if the row has it. Raises DataError."""
+    row = source.row
     units = LIMIT_UNITS[name]
     for role, unit in units.items():
         if (value := row.get(role)) is not None:
@@ -20,15 +27,30 @@ def read_limit(row: Row, name: str, *, may_ignore: bool) -> float | None:
     if name == "time_limit" and isinstance(value, dict) and value.keys() <= {"seconds", "nanos"}:
         seconds, nanos = (_read_number(value.get(part) or 0, name) for part in ("seconds", "nanos"))
         return seconds + nanos / 1e9
-    if is_blank(value) or may_ignore or not units.keys().isdisjoint(row.paths):
+
+    # TACO quotes its limits from the statement, and PrimeIntellect has kept them. Neither harness reads them.
+    is_from_taco = source.name == "input_output" or "verification_info" in row.fields
+    option = "wall" if name == "time_limit" else "memory"
+    is_settled = getattr(source.options.task, option) or not units.keys().isdisjoint(row.paths)
+    if is_settled or (is_from_taco and isinstance(value, str)):
         return None
 
-    option = "wall" if name == "time_limit" else "memory"
-    raise MissingField(
-        f"Its {name} has no known unit. If it is a number, give it the role {' or '.join(units)}, with "
-        f'--field ROLE={name}, or in Python with fields={{ROLE: "{name}"}}. Or replace it for all rows, '
-        f'with --{option} or limits={{"{option}": …}}.'
-    )
+    for field, value in row.fields.items():
+        is_limit = str(field).lower().startswith((name, name.replace("_", "")))
+        if is_limit and not (
+            is_blank(value) or isinstance(value, bool)
+        ):  # as time_limit_exceeded is
+            raise MissingField(
+                f"Its {field} has no known unit. If it is a number, give it the role {' or '.join(units)}, "
+                f'with --field ROLE={field}, or in Python with fields={{ROLE: "{field}"}}. Or replace it '
+                f'for all rows, with --{option} or limits={{"{option}": …}}.'
+            )
+    return None
+
+
+def add_interpreter_memory(limit_bytes: float | None) -> int | None:
+    """Return the bytes that a program gets for a problem's own memory limit, if it has one."""
+    return int(min(limit_bytes + _INTERPRETER_BYTES, _MAX_MEMORY_BYTES)) if limit_bytes else None
 
 
 def _read_number(value: object, name: str) -> float:

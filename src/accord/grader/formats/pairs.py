@@ -42,9 +42,6 @@ _OTHER_TYPES = ("assert", "interactive")
 _INTERACTIVE_MESSAGE = (
     "It is interactive. Its tests are transcripts of a dialogue, which cannot judge a program."
 )
-_INTERPRETER_BYTES = 32 * MIB
-"""This is added to a problem's own memory limit, as in CodeContests' harness."""
-_MAX_MEMORY_BYTES = 4096 * MIB
 _MARSHAL_VERSION = 2
 """Later versions give different bytes for equal values, which would defeat resuming."""
 _MAX_PUBLIC_CALLS = 100
@@ -66,18 +63,15 @@ class Harness(msgspec.Struct, frozen=True, kw_only=True):
     """Whether each expected result of a problem's calls is in a list of one item."""
     ignores_case_of_yes_no: bool = False
     """True if outputs are compared as in open-r1."""
-    ignores_text_limits: bool = False
-    """True if rows quote their limits from the statement, as in "2 seconds", and nothing reads those."""
     cpp_standard: str | None = None
     """The value of the compiler's ``-std``, if the harness runs C++."""
 
     def with_limits(self, seconds: float | None, memory_bytes: float | None) -> Harness:
         """Return this harness with those of a problem's own limits that are given."""
-        total_bytes = memory_bytes and min(memory_bytes + _INTERPRETER_BYTES, _MAX_MEMORY_BYTES)
         return replace(
             self,
             seconds=seconds or self.seconds,
-            memory_bytes=int(total_bytes or self.memory_bytes),
+            memory_bytes=limits.add_interpreter_memory(memory_bytes) or self.memory_bytes,
         )
 
 
@@ -100,8 +94,7 @@ def read_tests(
     ``is_first_public`` says that the row marks the first of them as public.
     """
     harness = harness.with_limits(
-        _read_limit(source, harness, "time_limit", source.options.task.wall),
-        _read_limit(source, harness, "memory_limit", source.options.task.memory),
+        limits.read_limit(source, "time_limit"), limits.read_limit(source, "memory_limit")
     )
     groups = list(map(list_pairs, values))
     pairs = [pair for group in groups for pair in group]
@@ -116,13 +109,6 @@ def read_tests(
         for given, expected in pairs
     ]
     return _build_call_tests(harness, function, calls, public, source.store)
-
-
-def _read_limit(
-    source: ProblemSource, harness: Harness, name: str, own: float | None
-) -> float | None:
-    is_ignored = harness.ignores_text_limits and isinstance(source.row.fields.get(name), str)
-    return limits.read_limit(source.row, name, may_ignore=is_ignored or own is not None)
 
 
 def _find_function(row: Row, records: Sequence[dict[str, Any]], pairs: Pairs) -> str:

@@ -12,6 +12,7 @@ from accord.grader import python_source
 from accord.grader.errors import DataError
 from accord.grader.formats.encodings import convert
 from accord.grader.formats.fields import Document, Row, advise_option, is_blank
+from accord.grader.formats.limits import add_interpreter_memory, read_limit
 from accord.grader.formats.pairs import has_outputs
 from accord.grader.formats.sources import NO_TESTS_MESSAGE, ProblemSource
 from accord.grader.replies.extraction import Code, extract_code
@@ -143,8 +144,8 @@ def read_scripts(source: ProblemSource, default_setup: str = "") -> ScriptTests:
             has_solution=bool(solution),
         ),
         helpers=script_analysis.collect_helpers(test, own_code, scaffold.entry_points),
-        seconds=seconds,
-        memory_bytes=memory_bytes,
+        seconds=read_limit(source, "time_limit") or seconds,
+        memory_bytes=add_interpreter_memory(read_limit(source, "memory_limit")) or memory_bytes,
     )
 
 

@@ -166,6 +166,8 @@ def test_a_row_with_two_layouts_is_refused():
             40,
         ),
         ({**STDIN, "time_limit_ms": 400, "memory_limit_kb": 1024, "time_limit": "0.4 s"}, 0.4, 33),
+        ({"test": "assert f()", "time_limit_ms": 400, "memory_limit_mb": 64}, 0.4, 96),
+        ({**STDIN, "time_limit_exceeded": False}, 6, 1024),
         ({**STDIN, "time_limit_seconds": 120, "memory_limit_bytes": 1 << 20}, 120, 33),
         (
             {
@@ -206,6 +208,13 @@ def test_a_limit_without_a_unit_is_refused_unless_an_option_replaces_it(name, op
     assert (
         read_problem(Row(row, {}), ContentStore(lambda _: {}), options).tests == read(STDIN).tests
     )
+
+
+@pytest.mark.parametrize("tests", [STDIN, {"test": "assert f()"}])
+@pytest.mark.parametrize("name", ["time_limit", "time_limit_s", "timeLimit", "memory_limit_gb"])
+def test_no_limit_is_ignored_for_its_name_or_the_kind_of_tests(tests, name):
+    with pytest.raises(MissingField, match=f"--field ROLE={name}"):
+        read({**tests, name: 2})
 
 
 def test_a_role_gives_a_limit_its_unit_or_says_that_there_is_none():
