@@ -17,6 +17,7 @@ from accord.futures.worker.wire import JOBLIB_CODE_FILE
 GITIGNORE_LINES = ["# Created by joblib automatically.", "*"]
 """What joblib writes into a cache's .gitignore. It keeps the cache out of Git, and protects no secret."""
 RESULT_FILE = "output.pkl"
+RESULT_FILES = (RESULT_FILE, "metadata.json")
 _RESULT_DIR_PATTERN = re.compile(r"[0-9a-f]{32}")
 
 
@@ -25,7 +26,7 @@ def find_function_dir(path: Path) -> Path | None:
     if path.name == JOBLIB_CODE_FILE:
         return path.parent
     is_in_result_dir = _RESULT_DIR_PATTERN.fullmatch(path.parent.name)
-    if is_in_result_dir and path.name in (RESULT_FILE, "metadata.json"):
+    if is_in_result_dir and path.name in RESULT_FILES:
         return path.parent.parent
     return None
 

@@ -189,6 +189,7 @@ class Project:
         """
         self.skipped: dict[Path, str] = {}
         """Why files and directories are not sent."""
+        self._rules_by_directory: dict[Path, _IgnoreRules] = {}
         self._total_bytes = 0
         for root in self.roots:
             if root.is_dir():
@@ -218,7 +219,7 @@ class Project:
         return [root for root in roots if not is_installed(root)]
 
     def _add_directory(self, directory: Path, rules: _IgnoreRules, ancestors: set[Path]) -> None:
-        rules = (*rules, *_read_rules(directory))
+        rules = self._rules_by_directory[directory] = (*rules, *_read_rules(directory))
         self.directories[directory] = directory.stat().st_mtime_ns
         is_shared = directory in self.roots and _is_shared_dir(directory)
         for path in sorted(directory.iterdir()):
@@ -359,18 +360,27 @@ class Project:
         path = Path(os.path.normpath(self.cwd / path))
         path = path if self.contains(path) else path.resolve()
         nearest = next(p for p in (path, *path.parents) if p.exists())
-        if nearest in self.files or nearest in self.directories:
-            return ""
+        is_sent = nearest in self.files or nearest in self.directories
+        reason = "" if is_sent else self._find_skip_reason(nearest)
+        if reason or not self.contains(nearest):
+            return (
+                f"Calls cannot use the joblib.Memory with {nearest}, because Accord does not send it: "
+                f"{reason or 'it is outside the project'}. Put the cache into a directory of the project "
+                "that is neither hidden nor in your own .gitignore, as with Memory('cache'), or turn it "
+                "off with Memory(None)."
+            )
 
-        reason = self._find_skip_reason(nearest)
-        if not reason and self.contains(nearest):  # it is new, and the next scan finds it
-            return ""
-        return (
-            f"Calls cannot use the joblib.Memory with {nearest}, because Accord does not send it: "
-            f"{reason or 'it is outside the project'}. Put the cache into a directory of the project "
-            "that is neither hidden nor in your own .gitignore, as with Memory('cache'), or turn it off "
-            "with Memory(None)."
-        )
+        # A pattern such as *.pkl excludes only the results, which may not exist yet.
+        scanned = self._rules_by_directory
+        rules = next((scanned[p] for p in (path, *path.parents) if p in scanned), ())
+        directory = joblib_cache.find_function_dir(path) or path
+        for name in joblib_cache.RESULT_FILES:
+            if file := _find_ignoring(directory / name, rules, is_dir=False):
+                return (
+                    f"Calls cannot use the joblib.Memory with {nearest}, because {file} excludes its "
+                    f"results. Add the line !{name} there, or turn the cache off with Memory(None)."
+                )
+        return ""
 
     def pack(self, excluded: Iterable[Path], secrets: Iterable[str]) -> Archive:
         """Return the archive, without the ``excluded`` files and those that contain credentials."""

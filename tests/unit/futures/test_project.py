@@ -42,6 +42,18 @@ def test_only_the_rule_that_joblib_has_written_is_skipped(tmp_path: Path) -> Non
     assert list_sent(tmp_path) == {"cache/joblib/x"}
 
 
+@pytest.mark.parametrize(
+    ("pattern", "name"), [("*.pkl", "output.pkl"), ("*.json", "metadata.json")]
+)
+def test_a_cache_whose_results_would_be_ignored_is_reported(tmp_path: Path, pattern, name) -> None:
+    cache = tmp_path / "cache/joblib"
+    write(tmp_path, {".gitignore": f"{pattern}\n"})
+    assert f"Add the line !{name}" in Project(tmp_path).explain_unsent_cache(cache)
+
+    write(tmp_path, {".gitignore": f"{pattern}\n!{name}\n"})
+    assert not Project(tmp_path).explain_unsent_cache(cache)
+
+
 def test_hidden_files_credentials_and_tools_are_never_sent(tmp_path: Path) -> None:
     key = "-----BEGIN " + "OPENSSH PRIVATE KEY-----\nb3Bl"
     names = ("tokenizer.py", ".env", ".aws/config", "id_rsa", "server.PEM", "conf/credentials.json")
