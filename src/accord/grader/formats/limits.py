@@ -37,9 +37,8 @@ def read_limit(source: ProblemSource, name: str) -> float | None:
 
     for field, value in row.fields.items():
         is_limit = str(field).lower().startswith((name, name.replace("_", "")))
-        if is_limit and not (
-            is_blank(value) or isinstance(value, bool)
-        ):  # as time_limit_exceeded is
+        is_flag = isinstance(value, bool)  # such as time_limit_exceeded
+        if is_limit and not is_flag and not is_blank(value):
             raise MissingField(
                 f"Its {field} has no known unit. If it is a number, give it the role {' or '.join(units)}, "
                 f'with --field ROLE={field}, or in Python with fields={{ROLE: "{field}"}}. Or replace it '
