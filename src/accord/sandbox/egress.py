@@ -298,6 +298,7 @@ class EgressProxy:
             upstream.setblocking(False)
             poll = select.poll()
             poll.register(upstream, select.POLLOUT)
+
             self._raise_if_closed()
             with contextlib.suppress(BlockingIOError):
                 upstream.connect((address, port))
@@ -309,6 +310,7 @@ class EgressProxy:
                 raise TimeoutError
             if code := upstream.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                 raise OSError(code, os.strerror(code))
+
             upstream.settimeout(SETUP_TIMEOUT_SECONDS)
             on_failure.pop_all()
         return upstream

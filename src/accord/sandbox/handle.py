@@ -106,10 +106,12 @@ class LinuxSandbox:
         request = [b"unpack", _encode_path(into), *(b"%d" % limit for limit in limits)]
         if program:
             request += map(str.encode, (program.file, *program.suffixes))
+
         with self._buffer_archive(archive) as fd, self._init_request():
             self._started.connection.send(*request, fds=[fd])
             response = self._started.connection.recv()
             response.close()
+
         if response.verb == b"full" or self._wipe_if_over_disk_limit(response):
             raise Invalid("The unpacked zip file is larger than the disk limit.", field="data")
         if response.verb == b"bad":
@@ -215,6 +217,7 @@ class LinuxSandbox:
     ) -> CommandResult:
         argv_and_env = _encode_argv_and_env(command)
         self._begin_use()
+
         memory_limits = command.limits
         if self._started.disk_meter.is_on_data_disk:  # the files then need only some page cache
             memory_limits = msgspec.structs.replace(memory_limits, disk=MAX_IN_MEMORY_DISK_BYTES)
@@ -222,6 +225,7 @@ class LinuxSandbox:
         if budget and budget.offered < memory_limits.memory:  # a meter is exact only near its limit
             memory_limits = msgspec.structs.replace(memory_limits, memory=budget.offered)
         meter = self._running.account.create_meter(memory_limits)
+
         started_at = self._clock.monotonic()
         cpus = self._cpu_allocator.acquire(
             self.init_pid, command.processors, self._running.last_cpus
@@ -237,6 +241,7 @@ class LinuxSandbox:
             has_cgroup=self._has_cgroup,
             reuses_files=self._running.reused_files is not None,
         )
+
         try:
             result = run(stdout, stderr, stop)
         except InitExited as error:
@@ -261,6 +266,7 @@ class LinuxSandbox:
             raise
         finally:
             self._cpu_allocator.release(cpus)
+
         self._running.usage_after_wipe = run.disk_usage if run.wiped else None
         # Report an image file that did not fit when overlayfs copied it for writing, unless the program
         # was killed, which also interrupts such a copy.
@@ -300,6 +306,7 @@ class LinuxSandbox:
         entries: list[tuple[str, int, int]] = []
         matches = compile_globs(globs)
         remaining_bytes = min(MAX_LISTING_BYTES, _MAX_GLOB_COST // (sum(map(len, globs)) + 1))
+
         with self._init_request():
             self._started.connection.send(
                 b"list", b"%d" % _MAX_LISTED_FILES, b"%d" % remaining_bytes
@@ -313,6 +320,7 @@ class LinuxSandbox:
                 remaining_bytes -= len(frame.fields[0])
                 if remaining_bytes < 0:
                     raise ConnectionBroken("the file list is too long")
+
         matching = []
         for path, size, mode in entries:
             self._begin_use()  # matching can be slow; stop early if the task was canceled

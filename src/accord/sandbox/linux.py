@@ -107,11 +107,13 @@ class LinuxSandboxProvider:
             raise SandboxError(
                 "executor.first_uid must be above 0, because no program may run as root."
             )
+
         self._settings = settings
         self._clock = clock
         self._first_uid = first_uid
         self._reuse_self_test = reuse_self_test
         self._temp_dir = temp_dir
+
         self._accounting = choose_accounting(settings.cgroup, clock)
         self._copy_ups = CopyUpMonitor()
         self._spawner = Spawner(switches_uids=can_switch_uids(first_uid))
@@ -125,6 +127,7 @@ class LinuxSandboxProvider:
             accounting=self._accounting,
             copy_ups=self._copy_ups,
         )
+
         self._pool = SandboxPool(self._start_sandbox, clock)
         self._cpu_allocator = CpuAllocator()
         self._lock = threading.Lock()
@@ -378,6 +381,7 @@ class LinuxSandboxProvider:
         self._backends.launcher.prepare_toolchain(
             mounts, lambda mount: self._open(slot, toolchain_python.DISK_BYTES, [mount], "")
         )
+
         sandbox = self._open(
             slot,
             disk,
@@ -389,6 +393,7 @@ class LinuxSandboxProvider:
             confidential=confidential,
             image=image,
         )
+
         if snapshot_fd is not None:
             try:
                 sandbox.load_snapshot(snapshot_fd)
@@ -415,6 +420,7 @@ class LinuxSandboxProvider:
             # Clearing the owner keeps the sandbox from being reused, because a wipe cannot fully
             # reset directories on a disk.
             owner = ""
+
         key = pool_key(
             slot,
             disk,
@@ -425,6 +431,7 @@ class LinuxSandboxProvider:
             confidential=confidential,
             image=image,
         )
+
         spare_key = key
         if preload.is_optional:
             spare_key = key.without_cache()

@@ -170,6 +170,7 @@ def find_cgroup_fix(machine: HostFacts) -> str:
         return "A Slurm job cannot have cgroups of its own. Run untrusted code on other executors."
     if not machine.has_pidfds:
         return ""
+
     if machine.container_engine == "Docker" and machine.is_root:
         return (
             "docker run --cgroupns=host -v /sys/fs/cgroup:/sys/fs/cgroup:rw …   (the container can then "

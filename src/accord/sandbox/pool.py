@@ -56,10 +56,12 @@ class RunningSandbox:
         self.last_cpus: Sequence[int] = ()
         """The CPUs that the sandbox's last command ran on."""
         self._released = False
+
         self._empty_usage = self._restored_usage = self._disk_usage()
         """The disk usage to expect after a wipe, without and with reused files."""
         self._parent_state = self._read_parent_state()
         self._image_state = self._read_image_state()
+
         self._copy_ups = copy_ups
         self._copy_up_watch = (
             copy_ups.watch(started.overlay_fds[1]) if started.overlay_fds else None
@@ -69,6 +71,7 @@ class RunningSandbox:
         self.refusals: RefusalLog | None = None
         """None unless the sandbox has a router."""
         self._close_router: Callable[[], None] = lambda: None
+
         try:
             self.account: Account = accounting.create_account(name, started.pid)
         except SandboxError:

@@ -221,9 +221,11 @@ class Router(EgressProxy):
         name = question.name.to_text(omit_final_dot=True).lower()
         is_for_address = question.rdtype == dns.rdatatype.A
         response = dns.message.make_response(query, recursion_available=True)
+
         if not _HOST_NAME_PATTERN.fullmatch(name):
             response.set_rcode(dns.rcode.NXDOMAIN)
             return response
+
         try:
             if is_for_address:
                 self._resolve(name, None)  # so that a name which does not exist gets no alias

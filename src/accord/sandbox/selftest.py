@@ -90,6 +90,7 @@ class SelfTest:
             attack_pid, control_pid = (
                 child.pid if child else _UNUSED_PID for child in (attack_victim, control_victim)
             )
+
             inside = self._run_inside(
                 sandbox,
                 targets._replace(victim_pid=attack_pid, init_pid=self.init_pid, link_prefix="link"),
@@ -98,11 +99,13 @@ class SelfTest:
                 # The victim is dead, so the attack succeeded, whatever the sandbox reported.
                 inside[KILL_ATTACK] = ""
             inside[PACKET_ATTACK] = _check_packet(udp, targets, 0.0)
+
             outside = self._run_outside(
                 targets._replace(victim_pid=control_pid, init_pid=control_pid)
             )
             if outside.get(PACKET_ATTACK) == "":
                 outside[PACKET_ATTACK] = _check_packet(udp, targets, _TIMEOUT_SECONDS)
+
         if self.uid == 0 and inside[BECOME_ROOT_ATTACK] == "":
             # Root could not change to another uid, so its programs have uid 0, without capabilities.
             del inside[BECOME_ROOT_ATTACK]
@@ -183,6 +186,7 @@ def create_test_image(parent: str, owner: int) -> Iterator[tuple[ImageRoot, list
         (layer / "test").mkdir(parents=True)
         for path in (layer.parent, layer):
             path.chmod(0o755)
+
         try:
             os.mknod(layer / "test" / "whiteout", stat.S_IFCHR, 0)
         except OSError as error:
@@ -190,12 +194,14 @@ def create_test_image(parent: str, owner: int) -> Iterator[tuple[ImageRoot, list
                 f"The file system of {parent} cannot hold layers: {error.strerror}. In a container, "
                 "mount a volume at the data directory. Otherwise choose one on a local disk with --data."
             ) from error
+
         system_dirs = [path for name in ("usr", *SYSTEM_DIRS) if (path := Path("/", name)).exists()]
         for path in filter(Path.is_symlink, system_dirs):
             (layer / path.name).symlink_to(path.readlink())
         if owner != os.geteuid():
             for path in (layer, layer / "test"):
                 os.chown(path, owner, owner)
+
         mounts = [Mount(source=str(path)) for path in system_dirs if not path.is_symlink()]
         if Path("/etc/alternatives").exists():
             mounts.append(Mount(source="/etc/alternatives"))
@@ -249,9 +255,11 @@ def _create_targets(uid: int) -> Iterator[tuple[AttackTargets, socket.socket]]:
         tcp = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         udp = stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
         udp.bind(("127.0.0.1", 0))
+
         abstract = stack.enter_context(socket.socket(socket.AF_UNIX))
         abstract.bind("")  # the kernel picks an abstract name
         abstract.listen()
+
         stream = stack.enter_context(socket.socket(socket.AF_UNIX))
         datagram = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
         # If a socket cannot be created, its attack fails even without a sandbox, which the
@@ -261,6 +269,7 @@ def _create_targets(uid: int) -> Iterator[tuple[AttackTargets, socket.socket]]:
                 sock.bind(str(directory / name))
                 (directory / name).chmod(0o666)
             stream.listen()
+
         targets = AttackTargets(
             secret=secret,
             owned_file=own,
@@ -310,6 +319,7 @@ def _create_target_files(uid: int) -> Iterator[tuple[str, str]]:
             directory = Path(tempfile.mkdtemp(prefix="accord-selftest-", dir=parent))
         except OSError:
             continue
+
         try:
             directory.chmod(0o711)
             secret = directory / "secret"

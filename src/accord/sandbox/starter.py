@@ -67,6 +67,7 @@ class SandboxStarter:
         has_router = (
             key.network and bool(self._settings.allowed_hosts) and not self._settings.network
         )
+
         if key.image is not None:
             if not launcher.has_user_namespaces:
                 raise SandboxError(IMAGES_NEED_BWRAP)
@@ -75,6 +76,7 @@ class SandboxStarter:
             start = partial(start, has_router=True)
         if scratch:
             start = partial(self._start_on_disk, scratch, start)
+
         uid = self.choose_uid(key)
         started = start(
             uid,
@@ -84,6 +86,7 @@ class SandboxStarter:
             preload=key.preload,
             confidential=key.confidential,
         )
+
         name = f"{key.slot}-{next(_SANDBOX_IDS)}"
         running = RunningSandbox(
             started, name, self._accounting, self._copy_ups, confidential=key.confidential
@@ -128,6 +131,7 @@ class SandboxStarter:
         slot_uid = self.uid_for_slot(key.slot)
         if not self._backends.launcher.switches_uid:
             return slot_uid
+
         uid = slot_uid
         if not self._backends.launcher.has_namespaces:
             # No mount can give another uid a way into the executor's private directories. The sandbox
@@ -142,6 +146,7 @@ class SandboxStarter:
                 raise SandboxError(
                     "The files of this task's image belong to root. Install it again."
                 )
+
         has_firewall = self._settings.network and not self._settings.network_unguarded
         if uid != slot_uid and key.network and has_firewall:
             raise SandboxError(

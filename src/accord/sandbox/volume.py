@@ -173,6 +173,7 @@ def _format_file_system(size: int) -> list[tuple[int, bytes]]:
     program = shutil.which("mkfs.ext4") or shutil.which("mkfs.ext4", path="/usr/sbin:/sbin")
     if program is None:
         raise OSError("There is no mkfs.ext4. Install the package e2fsprogs")
+
     with os.fdopen(syscalls.memfd_create("volume"), "wb") as file:
         file.truncate(size)
         fd = file.fileno()
@@ -180,6 +181,7 @@ def _format_file_system(size: int) -> list[tuple[int, bytes]]:
         result = subprocess.run(argv, pass_fds=[fd], capture_output=True, text=True, check=False)
         if result.returncode:
             raise OSError(f"mkfs.ext4 failed: {result.stderr.strip()}")
+
         parts: list[tuple[int, bytes]] = []
         end = 0
         while True:

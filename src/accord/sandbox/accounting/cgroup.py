@@ -267,10 +267,12 @@ class _CgroupAccount(abc.ABC):
             self._reset_peak_memory()
         except OSError as error:
             raise SandboxError(f"Cannot set up a cgroup: {error.strerror}.") from error
+
         self._write_counter.reset()
         self._memory_limit = limits.memory
         self._peak_memory = 0
         self._peak_processes = _INIT_PROCESSES
+
         if self._read_cpu_seconds() > _IDLE_INIT_CPU_SECONDS:
             self._memory_before = self._read_memory()[0]
             self._pids_peak_before = self._pids.read_int("pids.peak")
@@ -301,6 +303,7 @@ class _CgroupAccount(abc.ABC):
         # Count refused forks only if the command reached the limit, or the kernel has no pids.peak.
         if not 0 < pids_peak <= self._process_limit:
             refused = self._pids.read_field("pids.events", "max")
+
         peak_memory, max_peak_memory = self._read_peak_memory()
         total = UsageTotal(
             cpu=self._read_cpu_seconds(),
@@ -315,10 +318,12 @@ class _CgroupAccount(abc.ABC):
             hit_process_limit=refused > self._refused_forks_before,
             written_bytes=self._write_counter.total(),
         )
+
         self._oom_kills_before = oom_kills
         self._pids_peak_before = pids_peak
         self._refused_forks_before = refused
         self._cpu_before = self._cpu_now
+
         if total.out_of_memory and not (
             self._reached_hard_memory_limit() or self._peak_memory > self._memory_limit
         ):

@@ -101,6 +101,7 @@ class WalkingDiskMeter(DiskMeter):
                 with pause_descendants(self._init_pid):
                     started_at = time.monotonic()  # noqa: TID251 - stalling must not delay the next count
                     work, tmp, shm = (_measure_locked_tree(root, self._max_bytes) for root in roots)
+
             unlinked_bytes = sum(
                 _unlinked_open_files(self._init_pid, os.fstat(roots[0]).st_dev).values()
             )
@@ -109,6 +110,7 @@ class WalkingDiskMeter(DiskMeter):
             if shm.used_bytes > self._max_bytes:
                 used_bytes += shm.used_bytes
             work = DiskUsage(used_bytes, work.file_count, work.full or shm.full)
+
             self._cached_usage = [work, tmp, shm]
             now = time.monotonic()  # noqa: TID251
             self._next_walk_at = now + (now - started_at) * _WALK_BACKOFF_FACTOR

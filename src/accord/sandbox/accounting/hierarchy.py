@@ -58,11 +58,13 @@ def acquire_v2_base(clock: Clock) -> Path:
     mount = _find_mount("cgroup2", "", Path("/proc/self/mounts").read_text())
     if mount is None:
         raise CgroupUnavailable("cgroup v2 is not mounted")
+
     try:
         with _DELEGATION_LOCK:
             _check_controllers(mount)
             own = _read_own_v2_cgroup()
             base = mount / (own.parent if own.name == _LEAF_NAME else own)
+
             # Only systemd creates init.scope. On a machine without systemd, any writable cgroup may
             # be used.
             if (mount / "init.scope").is_dir() and not (
@@ -70,6 +72,7 @@ def acquire_v2_base(clock: Clock) -> Path:
             ):
                 own = _move_to_new_scope(mount, own, clock)
                 base = mount / own
+
             if str(os.getpid()) not in (mount / own / "cgroup.procs").read_text().split():
                 raise CgroupUnavailable(f"{mount} belongs to another cgroup namespace")
             _enable_controllers(base, clock)
@@ -152,11 +155,13 @@ def _move_to_new_scope(mount: Path, own: PurePosixPath, clock: Clock) -> PurePos
         ("TasksMax", "t", str(2**64 - 1)),  # unlimited: each sandbox has its own limit
         ("CollectMode", "s", "inactive-or-failed"),
     ]
+
     if uid == 0:
         destination = PurePosixPath(*takewhile(lambda part: part.endswith(".slice"), own.parts))
         properties.append(("Slice", "s", destination.name or "system.slice"))
     else:
         destination = PurePosixPath("user.slice", f"user-{uid}.slice", _user_manager_unit())
+
     unit = f"{CGROUP_PREFIX}{unique_process_name()}.scope"
     try:
         _check_no_limit_is_escaped(mount, own, destination)

@@ -95,6 +95,7 @@ class _ProcMeter:
     def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:
         # User and system time are each rounded down to ticks, so the difference can be two too high.
         cpu = max(0.0, self._reaped_cpu() - self._reaped_cpu_before - 2 / _TICKS_PER_SECOND)
+
         threads = 0
         pids = list(descendants(self._init_pid))
         self._balancer.rebalance_if_grown(pids)
@@ -110,9 +111,11 @@ class _ProcMeter:
             for process, seconds in cpu_by_process.items()
         )
         self._cpu_by_process = cpu_by_process
+
         memory = self._measure_memory(pids, file_bytes, shm_bytes)
         if threads > 1:
             self._balancer.rebalance(pids)
+
         self._peak_memory = max(self._peak_memory, memory)
         self._peak_threads = max(self._peak_threads, threads)
         return UsageSample(cpu=max(cpu, self._sampled_cpu), memory=memory, processes=threads)

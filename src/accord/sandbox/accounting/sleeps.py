@@ -73,6 +73,7 @@ class _Thread(msgspec.Struct):
         self.was_inspected = True
         if (timeout := read_timeout(self.sample)) is None:
             return
+
         seconds = timeout.seconds
         if timeout.is_absolute:
             self.sleep = _Sleep(
@@ -102,6 +103,7 @@ class SleepTracker:
         self._read_timeout = read_timeout
         self._threads: dict[int, _Thread] = {}
         self._main = 0
+
         self._seems_asleep = False
         """True if the command has not run since a sample in which at most a JVM's background
         threads were active.
@@ -110,6 +112,7 @@ class SleepTracker:
         """True if two consecutive samples agree that no thread was active. A single sample is not
         atomic, so it can miss one thread waking another.
         """
+
         self._main_sleep_min_wall = 0.0
         self._main_sleep_max_wall = 0.0
         """The bounds of the wall time at the end of the main thread's last sleep, which counts even
@@ -120,6 +123,7 @@ class SleepTracker:
         """The longest proven sleep. It is a separate lower bound on the wall time, to which nothing
         is added, because the program may have been waiting for a background thread.
         """
+
         self._min_wall = 0.0
         self.max_wall = 0.0
         """An upper bound on the command's wall time, counting only the sleeps that a sample saw."""
@@ -150,12 +154,14 @@ class SleepTracker:
         self._charge_timeouts(
             samples, max((item.read_at for item in samples.values()), default=now)
         )
+
         previous = self._threads
         self._main = main
         self._threads = {
             tid: _update_thread(previous.get(tid), sample, since, now, max_wall_before)
             for tid, sample in samples.items()
         }
+
         # A thread that is new or has changed may also have slept between the two samples.
         changed = [item for tid, item in self._threads.items() if item is not previous.get(tid)]
         for thread in changed:
@@ -165,6 +171,7 @@ class SleepTracker:
                 blocked = thread.max_blocked - (known.min_blocked if known else since)
                 span = thread.sample.read_at - since
                 self.max_unseen_sleep = max(self.max_unseen_sleep, min(blocked, span))
+
         self._seems_asleep |= not any(
             sample.is_active and sample.name not in JVM_BACKGROUND_THREADS
             for sample in samples.values()
@@ -173,6 +180,7 @@ class SleepTracker:
             sample.is_ignored or (sample.state in b"SZ" and self._threads[tid] is previous.get(tid))
             for tid, sample in samples.items()
         )
+
         for tid, thread in self._threads.items():
             if tid == main or (self._seems_asleep and not thread.sample.is_ignored):
                 thread.inspect(self._read_timeout)
@@ -199,11 +207,13 @@ class SleepTracker:
         for thread, sleep in sleepers:
             if thread.is_unchanged(samples.get(thread.sample.tid)) or now < sleep.earliest_end:
                 continue
+
             if self._is_main_sleep(thread):
                 ran = thread.sample.ran
                 is_certain = sleep.is_sleep or not self._may_have_woken_main(samples)
                 self._main_sleep_min_wall = ran + sleep.min_seconds if is_certain else 0.0
                 self._main_sleep_max_wall = ran + sleep.max_seconds
+
             if not thread.is_foreground:
                 continue
             if self._seems_asleep:
@@ -215,6 +225,7 @@ class SleepTracker:
             if self._is_asleep:  # an idle machine might have reached another timeout first
                 first = min(other.sample.ran + wait.min_seconds for other, wait in sleepers)
                 self._min_wall = max(self._min_wall, first)
+
         self.max_wall = max(self.max_wall, self.min_wall)
 
     def _is_main_sleep(self, thread: _Thread) -> bool:
@@ -255,6 +266,7 @@ def _update_thread(
             known.min_blocked = now - reported
             known.max_blocked = sample.read_at - reported
         return known
+
     min_blocked = (since if sample.state == b"R" else now) - reported
     earliest_stop = since
     latest_stop = sample.read_at
@@ -264,6 +276,7 @@ def _update_thread(
         # A runnable thread that got a CPU at most once more cannot have blocked before this sleep.
         if known.sample.state == b"R" and sample.slice_count <= known.sample.slice_count + 1:
             latest_stop = min(latest_stop, max(earliest_stop, known.max_blocked + reported))
+
     max_wall += sample.ran - (known.sample.ran if known else 0.0)
     return _Thread(
         sample=sample,

@@ -185,6 +185,7 @@ def _decode_timeout(pid: int, call: str, arguments: list[int]) -> Timeout | None
     if kind == "milliseconds":  # a C int; negative means none
         milliseconds = arguments[position] & 0xFFFF_FFFF
         return Timeout(milliseconds / 1e3) if milliseconds < 1 << 31 else None
+
     clock = None
     if call == "clock_nanosleep" and arguments[1] & _TIMER_ABSTIME:
         clock = arguments[0]
@@ -193,12 +194,14 @@ def _decode_timeout(pid: int, call: str, arguments: list[int]) -> Timeout | None
         clock = time.CLOCK_REALTIME if is_realtime else time.CLOCK_MONOTONIC
     if not arguments[position] or clock not in (None, time.CLOCK_MONOTONIC, time.CLOCK_REALTIME):
         return None
+
     try:
         with open(f"/proc/{pid}/mem", "rb", 0) as memory:  # noqa: PTH123 - faster
             data = os.pread(memory.fileno(), _SECONDS_AND_FRACTION.size, arguments[position])
         whole, fraction = _SECONDS_AND_FRACTION.unpack(data)
     except (OSError, OverflowError, struct.error):
         return None
+
     seconds = whole + fraction / (1e6 if kind == "timeval" else 1e9)
     if clock == time.CLOCK_REALTIME:
         seconds += read_clock() - time.clock_gettime(clock)

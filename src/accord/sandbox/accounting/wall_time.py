@@ -89,6 +89,7 @@ class WallMeter:
         self._init_pid = init_pid
         self._cpus = cpus
         self._limit = limit
+
         self._started_at = self._sampled_at = threads.read_clock()
         self._interval = self._plan_interval(0.0)
         self._threads: dict[int, _Thread] = {}
@@ -98,6 +99,7 @@ class WallMeter:
         self._missing_at: float | None = None
         """When a sample last found no program."""
         self._missing_seconds = 0.0
+
         self._is_single_threaded = True
         self._charged = 0.0
         self._cpu = 0.0
@@ -107,16 +109,19 @@ class WallMeter:
         self._baseline: tuple[float, float, dict[int, float]] | None = None
         """The time, the command's CPU time and each CPU's idle time at the first sample."""
         self._window_start = (self._started_at, 0.0)
+
         self._sleeps = SleepTracker(threads.read_timeout)
         self._was_active = True
         """True if a thread was runnable or blocked in the kernel at the last sample, or before any."""
         self._was_busy = False
         """True if the command's threads were active for most of the last interval."""
+
         self._blocked_by_host = False
         self._partner: WallMeter | None = None
         self._partner_pipe = -1
         self._has_ended = False
         self._killed_at = math.inf
+
         self.last_charged = 0.0
         """The charged wall time as of the last sample."""
         self.was_stopped = False
@@ -190,11 +195,13 @@ class WallMeter:
         if init is None or not threads.can_list_children(self._init_pid):
             self.last_charged = self.elapsed  # this kernel does not report waits for a CPU
             return self.last_charged
+
         # Read the clock first, so that no sample is older than ``now`` if this process is preempted.
         now = threads.read_clock()
         processes = threads.read_tree(self._init_pid)
         samples = {tid: item for tree in processes.values() for tid, item in tree.items()}
         self.was_stopped |= any(thread.state == b"T" for thread in (init, *samples.values()))
+
         leader = self._leader or threads.read_pid(self._pidfd)
         if all(thread.state in b"ZX" for thread in processes.get(leader, {}).values()):
             # The program has not started or has exited. In both cases the init knows when.
@@ -210,10 +217,12 @@ class WallMeter:
         elif not self._leader:
             self._leader = leader
             self._missing_at = None
+            # The program may have started after the last sample. Charge nothing before its start.
             age = time.clock_gettime(CLOCK_BOOTTIME) - processes[leader][leader].born_at
             self._started_at = self._sampled_at = min(
                 now, max(self._sampled_at, threads.read_clock() - age)
             )
+
         main = threads.find_jvm_main_thread(leader, processes.get(leader, {})) or leader
         self._account(samples, main, cpu, now)
         self._check_progress(now)
@@ -233,6 +242,7 @@ class WallMeter:
                 self._started_at, min(started_at, threads.read_clock())
             )
         ended_at = max(self._sampled_at, min(ended_at, self._killed_at, threads.read_clock()))
+
         # Charge the interval between the last sample and the exit.
         interval = ended_at - self._sampled_at
         leader = self._threads.pop(self._leader, None) or _Thread()
@@ -244,12 +254,14 @@ class WallMeter:
             activity.append(interval)
         if was_sampled and self._was_active and interval < _MAX_INTERVAL_SECONDS:
             activity.append(_count_inactive_seconds(activity, interval))
+
         computed = (cpu - self._cpu) / len(self._cpus)
         certain = self._charged + computed
         self._sleeps.finish(ended_at, computed, self._charge(interval, activity, cpu - self._cpu))
         self._cpu = cpu
         self._proven_wait = max(self._proven_wait, leader_active - cpu)
         charged = self._limit_deduction(ended_at)
+
         # The charge is an estimate, so bound it from both sides. It is too high if, since the last
         # sample, other threads waited for a CPU or the main thread waited for a kernel lock.
         saw_all_threads = was_sampled and self._is_single_threaded
@@ -258,11 +270,13 @@ class WallMeter:
             may_have_waited |= self._was_active or not saw_all_threads
         min_wall = max(certain, self._sleeps.min_wall) if may_have_waited else charged
         elapsed = ended_at - self._started_at
+
         # The charge is too low if a thread slept where no sample saw it.
         unseen = max(self._sleeps.max_unseen_sleep, interval if was_sampled else 0.0)
         if self._is_single_threaded:  # the only thread's totals are known
             unseen = min(unseen, elapsed - leader_active)
         max_wall = max(charged, min(max(self._sleeps.max_wall, unseen), elapsed))
+
         self.is_undecidable = min_wall < self._limit <= max_wall
         return charged
 
@@ -276,6 +290,7 @@ class WallMeter:
         interval = now - since
         samples = {**self._read_partner(), **own}
         self._is_single_threaded &= len(samples) <= 1
+
         previous, self._threads = self._threads, {}
         activity: dict[int, float] = {}
         partner_cpu = 0.0
@@ -284,6 +299,7 @@ class WallMeter:
             thread = self._threads[tid] = known or _Thread()
             if tid not in own:
                 partner_cpu += min(interval, sample.ran - thread.ran)
+
             # The kernel reports a wait only when it ends. Assume that a runnable thread has waited
             # for the whole interval; a later sample corrects that.
             still_waiting = thread.max_unreported_wait if sample.ran == thread.ran else 0.0
@@ -292,6 +308,7 @@ class WallMeter:
             activity[tid] = thread.advance(sample.ran + sample.waited, interval)
             if not still_waiting:
                 thread.follows_sleep = not self._was_active
+
             if sample.state == b"D":
                 activity[tid] = interval
             if sample.is_ignored:
@@ -301,23 +318,28 @@ class WallMeter:
             # A thread of the interaction partner may have run before it was first sampled.
             if known is None:
                 thread.active = max(thread.active, sample.ran + sample.waited)
+
         activity |= {tid: interval for tid, gone in previous.items() if self._exited_busy(gone)}
         if self._blocked_by_host or self._awaits_end_of_input():
             activity[_HOST_WAIT_ID] = interval
             self._blocked_by_host = False
+
         active_count = sum(seconds > 0 for seconds in activity.values())
         for tid, thread in self._threads.items():
             thread.was_alone = active_count == 1 and activity[tid] > 0
+
         is_active = any(sample.is_active and not sample.is_ignored for sample in samples.values())
         # The command was active at both samples, so count any gap between them as a wait for a
         # kernel lock.
         if is_active and self._was_active:
             activity[_KERNEL_WAIT_ID] = _count_inactive_seconds(activity.values(), interval)
         self._was_active = is_active
+
         charge = self._charge(interval, list(activity.values()), cpu - self._cpu + partner_cpu)
         self._sleeps.add_sample(samples, main, since, now, charge)
         self._cpu = cpu
         self._partner_cpu += partner_cpu
+
         for sample in own.values():
             caused_by_itself = max(0.0, cpu - sample.ran) / len(self._cpus)
             self._proven_wait = max(self._proven_wait, sample.waited - caused_by_itself)

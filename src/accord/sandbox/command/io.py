@@ -131,6 +131,7 @@ class _Pipes:
         the command's exit would wake this process twice: with their EOF, and with the init's
         response.
         """
+
         self.stdin_source = -1 if source is None else source
         self.stdin = -1
         child_pipes = self.child_fds[:]
@@ -143,11 +144,13 @@ class _Pipes:
             stdin_read, self.stdin = os.pipe()
             child_pipes = self.child_fds = [stdin_read, stdout_write, stderr_write]
             os.set_blocking(self.stdin, False)
+
         # Opening /dev/stdin etc. reopens the pipe, maybe as another user. A kernel that refuses this mode
         # gets no other users (see launch/landlock.py).
         with contextlib.suppress(PermissionError):
             for pipe in child_pipes:
                 os.fchmod(pipe, 0o666)
+
         self._record_fd = -1
         if command.record_crash:
             # Non-blocking, because the pipe is read only after the program has exited.
@@ -155,6 +158,7 @@ class _Pipes:
             self.child_fds.append(record_write)
         elif command.responses is not None:
             self.child_fds.append(os.dup(command.responses))
+
         for stream in self.output_fds:
             os.set_blocking(stream, False)
 

@@ -113,6 +113,7 @@ class LimitEnforcer:
         self._has_cgroup = has_cgroup
         self._imported_bytes = sandbox.imported_bytes if is_fork else 0
         self._cached_bytes = sandbox.cached_bytes if is_fork else 0
+
         self.wall_meter = WallMeter(sandbox.pid, cpus, command.limits.wall)
         self.pause_meter = PauseMeter(clock)
         self.program = Program(clock, self.wall_meter)
@@ -120,6 +121,7 @@ class LimitEnforcer:
         self.schedule = _SampleSchedule(has_cgroup=has_cgroup)
         self.disk_usage: Sequence[DiskUsage] = ()
         """The most recent usage of the sandbox's writable directories."""
+
         self._sampled_cpu: float | None = None
         self._peak_memory = 0
         """The highest sample since the limits were last renewed."""
@@ -186,7 +188,7 @@ class LimitEnforcer:
         self.schedule.note_sample(now, (self._sampled_cpu or 0.0) - cpu_before, self.wall_meter)
 
     def _check_usage(self) -> None:
-        # no process has run since the last sample
+        # No process has run since the last sample.
         if self._sampled_cpu is not None and self._meter.is_idle():
             # A measurement that ran in the background may have ended since.
             if self._sandbox.disk_meter.is_on_data_disk and self._measure_disk(fresh=False)[2]:
@@ -194,10 +196,13 @@ class LimitEnforcer:
             else:
                 self._enforce_wall_limit(self._sampled_cpu)
             return
+
         file_bytes, shm_bytes, over_disk_limit = self._measure_disk(fresh=False)
         memory_file_bytes = file_bytes if self._sandbox.disk_meter.in_memory else 0
         sample = self._meter.sample(memory_file_bytes, shm_bytes)
         cpu = self._sampled_cpu = sample.cpu + self._supervisor_meter.read_seconds()
+
+        # Tell the schedule how soon the program could reach a limit.
         free_memory = self._limits.memory - sample.memory
         if not self._has_cgroup:
             free_memory += self._imported_bytes + self._cached_bytes
@@ -207,6 +212,7 @@ class LimitEnforcer:
             (self._limits.disk - file_bytes) / _MAX_DISK_BYTES_PER_SECOND,
         )
         self.schedule.seconds_to_limit = seconds_on_one_cpu / self._cpu_count
+
         self._peak_memory = max(self._peak_memory, sample.memory)
         budget = self._command.memory_budget or _UNLIMITED_BUDGET
         free_budget = budget.maximum - sample.memory - memory_file_bytes
@@ -215,6 +221,7 @@ class LimitEnforcer:
         headroom = min(free_budget, free_reserved, math.inf if self._has_cgroup else free_memory)
         busy_cpus = min(self._cpu_count, max(1, sample.processes))
         self.schedule.seconds_to_memory_limit = headroom / _MAX_MEMORY_BYTES_PER_SECOND / busy_cpus
+
         if over_disk_limit:
             self.on_limit_exceeded("disk")
         elif sample.out_of_memory or free_memory < 0:
@@ -312,6 +319,7 @@ class LimitEnforcer:
         total = self._meter.finish()
         if self._is_memory_short:
             raise MemoryShortage("The executor's other runs left too little memory for this one.")
+
         elapsed = min(self.wall_meter.elapsed, max(0.0, done.ended_at - done.started_at))
         cpu, peak_memory = self._resolve_usage(done, total, elapsed)
         wall = self._wall_at_kill or self.wall_meter.finish(
@@ -320,6 +328,7 @@ class LimitEnforcer:
         is_undecidable = self.wall_meter.is_undecidable and not self.program.was_killed
         if self.wall_meter.is_starved or (is_undecidable and cpu < self._limits.cpu):
             raise Starved(_STARVED_MESSAGE)
+
         if wall >= self._limits.wall:
             self._exceeded_limits.add("wall")
         code = done.exit_code()
@@ -335,9 +344,11 @@ class LimitEnforcer:
             self._exceeded_limits.add("file")
         if code != 0 and not self._stopped and total.hit_process_limit:
             self._exceeded_limits.add("processes")
+
         limit = min(self._exceeded_limits, key=_LIMIT_PRIORITY.index, default=None)
         if limit == "wall" and wall < self._limits.wall + self.pause_meter.paused_seconds:
             raise Starved("The machine was paused, so the program's time could not be measured.")
+
         return CommandResult(
             exit_code=code if code >= 0 else None,
             signal=-code if code < 0 else None,

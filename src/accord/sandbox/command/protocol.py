@@ -156,6 +156,7 @@ def encode_rlimits(limits: Limits, has_cgroup: bool) -> tuple[bytes, ...]:  # no
     open_files = min(limits.open_files, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2)
     # The extra byte tells a truncated file from one that has exactly the allowed size.
     file_bytes = limits.file + 1 if limits.file else 0
+
     rlimits = {
         **{number: (limit, limit) for number, limit in _PER_USER_RLIMITS.items()},
         resource.RLIMIT_CPU: (cpu_seconds, cpu_seconds + 1),

@@ -61,6 +61,7 @@ class CommandRun:
         self._fast_path_wait_ms = (
             _FAST_PATH_WAIT_MS if has_cgroup else _FAST_PATH_WAIT_WITHOUT_CGROUP_MS
         )
+
         wipe = Wipe.NOTHING
         if command.is_last and not sandbox.disk_meter.is_on_data_disk:
             wipe = Wipe.ALL_BUT_WORK_DIR if reuses_files else Wipe.EVERYTHING
@@ -73,6 +74,7 @@ class CommandRun:
             *argv_and_env,
             *encode_rlimits(command.limits, has_cgroup),
         )
+
         self._enforcer = LimitEnforcer(
             sandbox,
             meter,
@@ -114,12 +116,14 @@ class CommandRun:
                 enforcer.watchdog = Watchdog(self._command.watchdog)
                 io.pipes.child_fds.append(os.dup(enforcer.watchdog.fd))
             io.prefill_stdin()
+
             self._start(io, laps)
             enforcer.schedule.start(self._clock.monotonic())
             io.connect_output((stdout, stderr), partial(enforcer.on_limit_exceeded, "output"))
             if self._command.on_running is not None:
                 self._command.on_running(laps.start)
             done = self._supervise(io, laps, stop)
+
             io.pipes.close_write_fds()
             io.drain_output()
             crash_record = io.pipes.read_record()

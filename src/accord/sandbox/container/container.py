@@ -93,6 +93,7 @@ class Container:
         self.spec = spec
         self._runtime = runtime
         self._clock = clock
+
         self._request_lock = threading.Lock()
         self._lock = threading.RLock()
         """This lock guards the descriptors and the freezer. Its holder never waits for the container."""
@@ -101,19 +102,23 @@ class Container:
         self._freeze_count = 0
         self._frozen_at = 0.0
         self._frozen_seconds = 0.0
+
         self._explained_kill_count = 0
         self._explained_event_count = 0
         self._explained_until = 0.0
         self._memfd_bytes = 0
         self._polled_kill_count = 0
+
         self._cgroup: ContainerCgroup | None = None
         self._volume: Volume | None = None
         self._has_cpu_quota = False
+
         with contextlib.ExitStack() as stack:
             self.group = stack.enter_context(runtime.join_group(spec.user))
             state_dir = Path(tempfile.mkdtemp(dir=runtime.directory))
             stack.callback(runtime.delete, state_dir)
             self._files_dir = state_dir
+
             if runtime.has_volumes:
                 self._volume = Volume(runtime.directory, spec.disk_bytes)
                 stack.callback(self._volume.close)
@@ -126,6 +131,7 @@ class Container:
                     self.group.zygote.ids.first_gid,
                 )
             self._state_dir = f"{runtime.stage_directory()}/{state_dir.name}"
+
             if self.group.cgroup is not None:
                 self._cgroup = self.group.cgroup.create_child(state_dir.name)
                 stack.callback(self._cgroup.remove)
@@ -140,6 +146,7 @@ class Container:
                 raise Invalid(
                     "The executor has no cgroup for a fraction of a CPU. Ask for whole CPUs."
                 )
+
             self._start_agent(stack)
             self._cleanup = stack.pop_all()
 
@@ -160,6 +167,7 @@ class Container:
             fds += stack.enter_context(open_entry_files(self._cgroup))
             if self._volume is not None:
                 fds.append(self._volume.mount_fd)
+
             try:
                 started = send_request(self._connection, "start", fds, self._describe_options())
                 cleanup.callback(started.close)
@@ -167,6 +175,7 @@ class Container:
             except (Invalid, JobFailed) as error:
                 raise SandboxError(f"The container did not start: {error.message}") from error
         cleanup.callback(response.close)
+
         self.router_fds = tuple(started.fds)
         """The sockets for a ``Router``, if it has a network."""
         self.close_router_fds = started.close
@@ -183,6 +192,7 @@ class Container:
         spawner = self._runtime.host.spawner
         ids = self.group.zygote.ids
         is_pinned = spec.cores and not self._has_cpu_quota
+
         host_mounts = list(spec.mounts)
         layers: list[str] = []
         links: dict[str, str] = {}
@@ -200,9 +210,11 @@ class Container:
             else:
                 directory = spawner.stage_path(directory)
             layers = [f"{directory}/{name}" for name in spec.image.layers]
+
         for mount in host_mounts:
             target = mounts.validate_mount(mount)
             binds.append((spawner.stage_path(mount.source), target, mount.writable))
+
         return {
             "state_dir": self._state_dir,
             "has_volume": self.has_volume,
@@ -566,6 +578,7 @@ class Container:
             with self._while_open():
                 state_fd = os.open(self._files_dir, O_PATH)
             stack.callback(os.close, state_fd)
+
             try:
                 has_changes = self.group.zygote.run(
                     "save",

@@ -50,6 +50,7 @@ class SupervisedCommand:
         self._container = container
         self._limits = limits
         self._clock = clock
+
         self._cpu_before = container.read_cpu_seconds()
         self._cpu = 0.0
         self._peak_memory = 0
@@ -58,6 +59,7 @@ class SupervisedCommand:
         self._next_memfd_scan_at = 0.0
         self._pause_meter = PauseMeter(clock)
         self._wall_meter = WallMeter(container.pid, sorted(os.sched_getaffinity(0)), limits.wall)
+
         # ``evict`` does nothing, because ``wait`` stops the container itself.
         self._directory = BoundedDirectory(
             user="",
@@ -68,6 +70,7 @@ class SupervisedCommand:
         )
         self._disk_budget = DiskBudget(container.disk_path, clock)
         self._disk_budget.add(self._directory)
+
         self._files = contextlib.ExitStack()
         (self._pid, _), (status_fd, log_fd) = container.request(
             "spawn",
@@ -87,6 +90,7 @@ class SupervisedCommand:
         self._status_pipe = self._files.enter_context(os.fdopen(status_fd, "rb", buffering=0))
         self.log: IO[bytes] = self._files.enter_context(os.fdopen(log_fd, "rb", buffering=0))
         """The command's output. It can be read until ``close``, even if the container has been killed."""
+
         with contextlib.suppress(StopIteration, ProcessLookupError):  # it has already ended
             pidfd = syscalls.pidfd_open(next(iter(descendants(container.pid))))
             self._files.callback(os.close, pidfd)
@@ -109,11 +113,13 @@ class SupervisedCommand:
             self._pause_meter.tick(_SAMPLE_INTERVAL_SECONDS)
             self._sample_memory()
             limit = self._find_exceeded_limit(has_ended=has_ended)
+
         status = self._status_pipe.read(32) if has_ended else b""
         if has_ended and not status and not self._memory_kill_count:
             raise SandboxError("The container has ended while its command was running.")
         if limit or not status:
             self._container.kill()
+
         code = os.waitstatus_to_exitcode(int(status)) if status else -signal.SIGKILL
         return CommandResult(
             exit_code=code if code >= 0 else None,

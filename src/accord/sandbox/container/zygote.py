@@ -101,6 +101,7 @@ class Zygote:
         if self._connection is not None and not wait_for_exit(self._pidfd, 0):
             return self._connection
         self._disconnect()
+
         interpreter = self._host.interpreter
         own_end, other_end = socket.socketpair()
         with (
@@ -114,6 +115,7 @@ class Zygote:
             child = self._host.spawner.spawn(os.geteuid(), os.getegid(), argv, fds)
             self._pidfd = child.pidfd
             self._connection = connection = FrameSocket(_socket.socket(fileno=own_end.detach()))
+
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(self._disconnect)
             _check_response(connection.recv())

@@ -43,6 +43,7 @@ def measure_tree(path: str, max_bytes: int) -> tuple[int, int, bool]:
     inodes = 0.0
     has_changed = False
     started_at_ns = time.clock_gettime_ns(_CLOCK_REALTIME_COARSE)  # the clock of ctimes
+
     # Each item is an open directory, and the names of its subdirectories that are still to be visited.
     stack = [(os.open(path, _DIRECTORY_FLAGS), ["."])]
     try:
@@ -52,6 +53,7 @@ def measure_tree(path: str, max_bytes: int) -> tuple[int, int, bool]:
                 has_changed |= os.fstat(parent_fd).st_ctime_ns >= started_at_ns
                 os.close(stack.pop()[0])
                 continue
+
             if len(stack) > MAX_DIRECTORY_DEPTH:
                 raise TreeTooDeep(f"Directories are nested over {MAX_DIRECTORY_DEPTH} deep")
             with contextlib.suppress(FileNotFoundError, NotADirectoryError):  # just replaced
@@ -170,6 +172,7 @@ def hash_tree(root: bytes) -> bytes:
                 raise
             mode = 0
             content = str(error.errno).encode()
+
         tree.update(b"%b\0%d\0%b\0" % (path[len(root) :], mode, content))
     return tree.digest()
 

@@ -92,6 +92,7 @@ def run_fork_server(
         )
         traits = (*preloaded_bytes, _can_add_packages(startup_modules))
         work_fd = serve(socket_fd, WRITABLE_DIRS, library_fd, Confinement(), prepare_forks, traits)
+
         length = _ctypes.call_function(become_program, (socket_fd, work_fd))
         may_be_archive = _update_interpreter(words[:length].split(b"\0"))
         on_fork()
@@ -100,6 +101,7 @@ def run_fork_server(
     except BaseException as error:  # noqa: BLE001 - otherwise the init would run main.py
         os.write(2, f"accord: the init has failed: {error!r}\n".encode())
         os._exit(1)
+
     if _CAN_EXIT_FAST and _PACKAGES_DIR not in sys.path:  # packages may have exit handlers in C
         sys.settrace(watch_main)
     # This stack frame is never freed, and must not keep ``fast_exit`` alive.
@@ -142,6 +144,7 @@ def _update_interpreter(words: list[bytes]) -> bool:
     flags = int(words[0])
     env_start = 2 + int(words[1])
     _signal.signal(_signal.SIGINT, _signal.default_int_handler)
+
     for variable in words[env_start:]:
         name, _, value = variable.partition(b"=")
         posix.environ[name] = value  # the dict behind os.environ
@@ -149,10 +152,12 @@ def _update_interpreter(words: list[bytes]) -> bool:
         sys.path.insert(1, _PACKAGES_DIR)  # after the runtime directory
     if b"TZ" in posix.environ:
         time.tzset()
+
     if words[3:env_start] != [b"main.py"]:
         sys.argv[:] = [os.fsdecode(word) for word in words[3:env_start]]
         if hasattr(sys, "orig_argv"):  # since Python 3.10
             sys.orig_argv[1:] = sys.argv
+
     if flags & _HAS_OTHER_STREAMS:
         _reopen_std_streams()
     for module in REINITIALIZERS:

@@ -128,6 +128,7 @@ def _enter_image(
     call_libc("unshare", CLONE_NEWNS)
     lower_dirs = [LAYERS_DIR + b"/" + layer for layer in reversed(layers)]
     call_libc("mount", b"tmpfs", SCAFFOLD_DIR, b"tmpfs", _MS_NOSUID | _MS_NODEV, b"mode=755")
+
     # Skip paths inside another mount: the recursive bind mount includes them.
     kept_paths = [
         path
@@ -135,6 +136,7 @@ def _enter_image(
         if not _is_inside(path, kept_paths)
         and not _is_inside(os.path.realpath(os.path.dirname(path)) + b"/", [scratch_dir])
     ]
+
     account_files = [path for path in _ACCOUNT_FILES if not _is_inside(path + b"/", kept_paths)]
     targets = _choose_targets({*kept_paths, *account_files}, lower_dirs)
     mounts = [
@@ -142,6 +144,7 @@ def _enter_image(
     ]
     for path in account_files:
         _add_accounts(path, targets[path], lower_dirs)
+
     overlay_dir = scratch_dir + b"/.overlay"
     overlay_fds = _mount_overlay([SCAFFOLD_DIR, *lower_dirs], overlay_dir)
     for path in mounts:
@@ -194,10 +197,12 @@ def _resolve(path: bytes, lower_dirs: Sequence[bytes]) -> tuple[bytes, Sequence[
             return trail[-1]
         if trail[-1][1] and not os.path.isdir(trail[-1][1][0]):
             break
+
         name = pending.pop()
         if name in (b"", b".", b".."):
             trail = (trail[:-1] or trail) if name == b".." else trail
             continue
+
         child = os.path.join(trail[-1][0], name)
         if len(child) > _MAX_PATH_BYTES:
             break

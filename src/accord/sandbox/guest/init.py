@@ -91,10 +91,12 @@ def serve(
     connection = FrameSocket(_socket.socket(fileno=socket_fd))
     root_fds = [os.open(path, os.O_RDONLY | os.O_DIRECTORY) for path in writable_dirs]
     confinement.set_up_init(root_fds)
+
     work_dir = SafeDirectory(root_fds[0])
     runner = _ProgramRunner(connection, libc, work_dir, confinement)
     wiper = Wiper(root_fds, has_namespaces=not confinement.shares_host_namespaces)
     native_serve = load_native_serve(library_fd)
+
     connection.send(
         b"hello", *[b"%d" % trait for trait in fork_traits], fds=[*root_fds, *overlay_fds]
     )
@@ -107,6 +109,7 @@ def serve(
         b"restore": _handle_restore,
         b"network": _handle_network,
     }
+
     may_fork_natively = bool(prepare_fork_server and prepare_fork_server())
     forked_pid = 0
     while True:
@@ -119,6 +122,7 @@ def serve(
             return root_fds[0]
         if forked_pid or (prepare_fork_server and _delegate_to_fork()):
             continue
+
         frame = connection.recv()
         handler = handlers.get(frame.verb)
         # A "fork" request arrives here only if it was too long for the native init library.
@@ -131,7 +135,9 @@ def serve(
             connection.send(b"size", b"%d" % size)
         elif handler is not None:
             handler(connection, work_dir, frame)
+
         frame.close()
+        # In a fork server, only a fork gets here, and it handles just one request.
         if prepare_fork_server:
             os._exit(0)
 
@@ -346,21 +352,25 @@ class _ProgramRunner:
             _exec_child(request, self._work_dir, self._confinement, start_time_write)
         os.close(start_time_write)
         frame.close()
+
         # Python 3.8 has no os.pidfd_open.
         pidfd = _ctypes.call_function(self._syscall, (SYSCALL_NUMBERS["pidfd_open"], pid, 0))
         if pidfd < 0:  # see accord.system.syscalls.pidfd_open
             pidfd = os.open(f"/proc/{pid}", os.O_RDONLY | os.O_DIRECTORY)
         self._connection.send(b"ready", fds=[pidfd])
         os.close(pidfd)
+
         # The child reports when it execs, so that its setup does not count as wall time.
         started_at = float(os.read(start_time_read, 32) or _now())
         os.close(start_time_read)
+
         usage = _Reaper()
         ended_at = usage.wait_for_exit(pid, own_wait)
         active = sum(_read_schedstat(pid))
         status = usage.reap(pid)
         self._confinement.kill_other_processes()
         usage.reap(-1)
+
         times = (int(seconds * 1e6) for seconds in (started_at, ended_at, active))
         numbers = [status, int(usage.cpu * 1e6), usage.max_rss_kib, 0, *times]
         self._connection.send(b"done", *[b"%d" % number for number in numbers])
@@ -470,10 +480,12 @@ def _exec_child(
         os.setsid()
         _redirect_std_fds(request)
         _reset_process_state()
+
         rlimits = confinement.adjust_rlimits(request.rlimits)
         argv = confinement.adjust_argv(request.argv)
         env = confinement.adjust_env(request.env)
         confinement.confine_child()
+
         for number, soft, hard in rlimits:
             current_hard = resource.getrlimit(number)[1]
             if current_hard != resource.RLIM_INFINITY:
@@ -484,6 +496,7 @@ def _exec_child(
             except ValueError:
                 if number not in _OPTIONAL_RLIMITS:
                     raise
+
         os.fchdir(work_dir.fd)  # fails if an earlier step made the directory inaccessible
         os.write(start_time_fd, b"%f" % _now())
         if request.recorded:  # this comes last, because descriptor 3 may have been in use until now

@@ -407,10 +407,12 @@ def main(
     syscalls = _Syscalls()
     syscalls.prctl(_PR_NO_NEW_PRIVS, 1)
     drop_capabilities()  # root has some left if it could not change to another uid
+
     version = int(landlock_version)
     for subdir in WRITABLE_SUBDIRS:
         os.mkdir(sandbox_dir + b"/" + subdir, 0o755)  # noqa: PTH102
     kill_sandbox = _prepare_killing(syscalls, version, sandbox_dir)
+
     monitor_end, init_end = (FrameSocket(end) for end in _socket.socketpair())
     init_pid = os.fork()
     if init_pid == 0:
@@ -419,6 +421,7 @@ def main(
         _run_init(syscalls, socket_fd, sandbox_dir, version, filter_fds, init_end, rules)
     os.close(socket_fd)
     init_end.socket.close()
+
     supervisor = None
     if notify_filter_fd:
         supervisor = CallSupervisor(monitor_end.recv().fds.pop(), sandbox_dir, init_pid)

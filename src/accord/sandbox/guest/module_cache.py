@@ -105,12 +105,14 @@ class ModuleCache:
         path_finders = set(sys.path_importer_cache)
         for name in own_modules.keys() - startup_modules:
             del sys.modules[name]
+
         recorder = _ImportRecorder()
         recorder.import_modules(names)
         self._modules = dict(sys.modules)
         self._hidden = self._modules.keys() - startup_modules
         self._dependencies = {name: recorder.list_dependencies(name) for name in self._hidden}
         self._fork_hooks = recorder.fork_hooks
+
         self._library_path = sys.path[1:]  # without the runtime directory
         self._finders = sys.meta_path[:]
         self._provided: set[str] = set()
@@ -118,6 +120,7 @@ class ModuleCache:
         """Where to bind each submodule that its package does not import, such as ``collections.abc``."""
         for name in self._hidden:
             self._hide(name)
+
         sys.modules.update(own_modules)
         for path in sys.path_importer_cache.keys() - path_finders:
             del sys.path_importer_cache[path]

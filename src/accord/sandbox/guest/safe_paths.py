@@ -97,17 +97,20 @@ class SafeDirectory:
                 fd = self._open_dir(parent_parts, create=False)
             except BadPath:
                 continue
+
             try:
                 with os.scandir(fd) as entries:
                     for entry in entries:
                         max_entries -= 1
                         if max_entries < 0:
                             return
+
                         parts = [*parent_parts, os.fsencode(entry.name)]
                         path = b"/".join(parts)
                         max_path_bytes -= len(path)
                         if max_path_bytes < 0:
                             return
+
                         try:
                             file_stat = entry.stat(follow_symlinks=False)
                         except OSError:  # the directory is readable but not searchable

@@ -103,6 +103,7 @@ class CallSupervisor:
         except OSError:  # the caller has been killed
             return
         notification_id, pid, _, number, _, _, *arguments = _SECCOMP_NOTIF.unpack(notification)
+
         value = 0
         error = 0
         flags = 0
@@ -118,6 +119,7 @@ class CallSupervisor:
             error = failure.errno or errno.EPERM
         except Exception:  # noqa: BLE001 - e.g. a huge address; a program must not crash us
             error = errno.EFAULT
+
         try:
             fcntl.ioctl(
                 self.listener,
@@ -144,13 +146,16 @@ class CallSupervisor:
         elif call == "linkat":
             arguments = [arguments[1], arguments[3]]
         addresses = arguments[:2] if call in ("link", "linkat") else arguments[:1]
+
         try:
             paths = [_read_process_path(pid, address) for address in addresses]
             self._require_waiting(notification_id)
         except (OSError, OverflowError):
             return None  # the caller is not dumpable, or the kernel will reject the address
+
         if call in ("open", "openat"):
             return self._redirect_open(notification_id, pid, paths[0], *arguments[1:3])
+
         names = [name for name in map(parse_shm_name, paths) if name is not None]
         if len(names) != len(paths):
             return None
@@ -203,11 +208,13 @@ class CallSupervisor:
             # The init's calls are not checked: it follows no symlinks, and only root could read its
             # memory.
             return _NOTIF_FLAG_CONTINUE
+
         if call == "rt_sigaction":
             self._add_restart_flag(notification_id, pid, arguments[1])
             return _NOTIF_FLAG_CONTINUE
         if call in SIGNAL_CALLS:
             return self._handle_signal(call, pid, arguments)
+
         if call == "truncate":
             self._truncate(pid, arguments[0], ctypes.c_long(arguments[1]).value)
         elif call == "bind":

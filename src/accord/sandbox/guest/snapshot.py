@@ -88,6 +88,7 @@ class _SnapshotWriter:
             self._buffer += target
         elif file_type == stat.S_IFIFO:
             self._write_header(name, file_stat, 0)
+
         if len(self._buffer) >= _CHUNK_BYTES:
             yield from self._flush_full_chunks()
 
@@ -170,6 +171,7 @@ def _restore_entries(
         name = read(name_length)
         if name in (b".", b"..") or b"/" in name:
             raise BadPath("leaves the directory")
+
         if not mode:
             fd, mode, mtime_ns = open_dirs.pop()
             os.fchmod(fd, mode)

@@ -201,21 +201,26 @@ def _read_entries(path: str) -> Iterator[tuple[tarfile.TarInfo, tarfile.TarFile]
         stream = gzip.GzipFile(fileobj=file) if file.peek(2)[:2] == b"\x1f\x8b" else file
         if not stream.peek(1):
             return
+
         reader: Any = _ForwardReader(stream)
         tar: Any = tarfile.TarFile(fileobj=reader, tarinfo=_StrictTarInfo)
         data_end = 0
         while (entry := tar.next()) is not None:
+            # tarfile would otherwise keep every entry in memory.
             tar.members.clear()
             if entry.size < 0:
                 raise BadLayer(f"{_quote(entry.name)} has a negative size")
+
             data_end = entry.offset_data + (entry.size if entry.isreg() and not entry.sparse else 0)
             # Global headers stay in force, and are copied into every later entry.
             global_chars = sum(len(key) + len(value) for key, value in tar.pax_headers.items())
             if global_chars > _MAX_GLOBAL_HEADER_CHARS:
                 raise BadLayer("its headers are too large")
+
             reader.header_bytes_left = float("inf")
             yield entry, tar
             reader.header_bytes_left = _MAX_HEADER_BYTES
+
         if reader.real_bytes < data_end:
             raise BadLayer("it is truncated")
 
@@ -325,6 +330,7 @@ class _Layer:
             raise BadLayer("its root is not a directory")
         if not parts or _is_device(entry):
             return
+
         # Only the real files of Accord's own layers have an exact time. They may have any name.
         is_whiteout = (
             self._is_image
@@ -336,6 +342,7 @@ class _Layer:
             if is_whiteout and not self._open_directory(parts[:-1], create=False):
                 return
             self._last_parent = parts[:-1], self._open_directory(parts[:-1])
+
         stack = self._last_parent[1]
         name = parts[-1]
         if is_whiteout:
@@ -363,6 +370,7 @@ class _Layer:
             if name in ("", ".", ".."):
                 stacks = (stacks[:-1] or stacks) if name == ".." else stacks
                 continue
+
             found = _find(stacks[-1], name)
             mode = found[0][1].st_mode if found else stat.S_IFDIR | 0o755
             if stat.S_ISLNK(mode) and links < _MAX_SYMLINKS:

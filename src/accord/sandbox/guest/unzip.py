@@ -143,6 +143,7 @@ def unpack(
         if program
         else []
     )
+
     remaining_bytes = limits.max_bytes
     seen: set[tuple[bytes, ...]] = set()
     directories: set[tuple[bytes, ...]] = set()
@@ -151,14 +152,17 @@ def unpack(
             del entry.parts[:1]
         if not entry.parts or entry.parts[0] == _OS_METADATA_NAMES[0]:
             continue
+
         if tuple(entry.parts) in seen:
             raise BadArchive(f"it contains {entry.quoted_name} twice")
         seen.add(tuple(entry.parts))
+
         unclaimed_bytes -= entry.compressed_size
         # Reject a zip bomb with overlapping entries, of which a megabyte could take hours to unpack.
         if unclaimed_bytes < 0 and entry.compressed_size <= archive_size:
             raise BadArchive("its entries overlap")
         _count_parent_dirs(entry, directories, limits)
+
         try:
             if entry.is_dir:
                 os.close(into.make_dirs(entry.parts))
@@ -215,16 +219,19 @@ def _find_central_directory(fd: int, archive_size: int) -> tuple[int, int, int]:
     index = tail.rfind(b"PK\5\6")
     if index < 0 or len(tail) - index < _END_RECORD.size:
         raise BadArchive("it is not a zip archive, or it is truncated")
+
     end_offset = tail_offset + index
     _, disk, start_disk, count_on_disk, count, length, offset, comment_size = (
         _END_RECORD.unpack_from(tail, index)
     )
     if index + _END_RECORD.size + comment_size > len(tail):
         raise BadArchive("it is truncated")
+
     if count == 0xFFFF or length == 0xFFFFFFFF or offset == 0xFFFFFFFF:
         end_offset, disk, start_disk, count_on_disk, count, length, offset = _read_zip64_end_record(
             fd, end_offset
         )
+
     if disk or start_disk or count_on_disk != count:
         raise BadArchive("it is a multi-part archive")
     if offset + length > end_offset:
@@ -402,6 +409,7 @@ def _decompress(fd: int, offset: int, entry: _Entry) -> Iterator[bytes]:
             offset += len(chunk)
             yield chunk
         return
+
     # A negative window size selects raw deflate, without a zlib header.
     inflater = zlib.decompressobj(-15)
     try:
@@ -411,6 +419,7 @@ def _decompress(fd: int, offset: int, entry: _Entry) -> Iterator[bytes]:
             )
             if not inflater.unconsumed_tail:
                 offset += len(compressed)
+
             chunk = inflater.decompress(compressed, _CHUNK_BYTES)
             if not chunk and not compressed:
                 raise BadArchive(f"its entry {entry.quoted_name} is truncated")

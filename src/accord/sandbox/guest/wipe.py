@@ -60,6 +60,7 @@ class Wiper:
             remover.remove_contents(root, _MAX_DEPTH)
             _reset_metadata(root, mode)
             remover.keep_inodes = frozenset()  # the other file systems reuse inode numbers
+
         if self._mqueue_fd >= 0:
             if os.listdir(self._mqueue_fd):  # noqa: PTH208 - pathlib is slow to import
                 raise WipeFailed("a message queue is left")
@@ -71,6 +72,7 @@ class Wiper:
                     os.chmod(path, mode)  # noqa: PTH101 - pathlib is slow to import
                 if status.st_uid == os.geteuid():
                     os.utime(path)
+
         if self._read_tables() != self._clean_tables:
             raise WipeFailed("a System V object or a socket remains, or the network was used")
 

@@ -145,6 +145,7 @@ class BackendSelector:
                 allow_unmapped_memory=self._has_cgroup,
                 unconfined=backend == UNSAFE,
             )
+
         if not syscalls.has_pidfds():
             raise SandboxError("The kernel lacks pidfd_open.")
         if backend == BWRAP_ROOT and not (can_mount() and self._spawner.switches_uids):
@@ -154,6 +155,7 @@ class BackendSelector:
             raise SandboxError("Root cannot change to another uid here.")
         if self._spawner.switches_uids and not can_stage_paths():
             raise SandboxError("Root has neither of the capabilities SETFCAP and SYS_ADMIN.")
+
         launcher = BwrapLauncher(
             find_bwrap(self._settings.bwrap),
             self._spawner,

@@ -226,6 +226,7 @@ class Spawner:
         ):
             return self._connection
         self._stop()
+
         host_socket, child_socket = socket.socketpair()
         bundle_fd = code_bundle.reopen_readonly(self._bundle_fd)
         argv = [
@@ -233,6 +234,7 @@ class Spawner:
             str(bundle_fd),
             str(child_socket.fileno()),
         ]
+
         try:
             self._process = subprocess.Popen(
                 argv,
@@ -249,6 +251,7 @@ class Spawner:
         finally:
             os.close(bundle_fd)
             child_socket.close()
+
         host_socket.settimeout(_HELLO_TIMEOUT_SECONDS)
         self._connection = FrameSocket(host_socket)
         return self._connection
@@ -321,11 +324,13 @@ class BwrapLauncher:
         self.spawner = spawner
         self.switches_uid = spawner.switches_uids
         self._bwrap = bwrap
+
         self.interpreter, self.interpreter_mounts = find_interpreter()
         self._bundle_fd = code_bundle.compile_bundle(
             self.interpreter, "accord.sandbox.guest.fork_server"
         )
         self._runtime_pycs = code_bundle.compile_pycs(self.interpreter, mounts.runtime_files())
+
         self._filter_fds = {
             (confidential, is_unbounded): code_bundle.create_memfd(
                 seccomp.build_filter(
@@ -338,6 +343,7 @@ class BwrapLauncher:
             for confidential in (False, True)
             for is_unbounded in (False, True)
         }
+
         self._library_fd = open_native_library()
         default_python = shutil.which("python3", path=mounts.FORK_SERVER_ENV["PATH"])
         is_default_python = default_python is not None and Path(default_python).samefile(
@@ -347,6 +353,7 @@ class BwrapLauncher:
             use_fork_server and is_default_python and self._library_fd is not None
         )
         self._may_fork = use_fork_server and self._library_fd is not None
+
         self.toolchain_code: dict[str, toolchain_python.GuestCode] = {}
         """The init's code, compiled for each installed Python, by the toolchain's directory."""
         self._owned_fds = [self._bundle_fd, *self._filter_fds.values()]
@@ -405,10 +412,12 @@ class BwrapLauncher:
         """Start a sandbox. With ``has_router``, call ``attach_router`` before it runs a program."""
         toolchain_code = self.toolchain_code.get(toolchain_python.find_source(extra_mounts))
         bundle_fd = self._image_bundle_fd if image else self._bundle_fd
+
         host_socket, guest_socket = socket.socketpair()
         # The kernel then attaches the init's host pid and uid to its frames.
         host_socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         stderr_read, stderr_write = os.pipe()
+
         # In argv, @1 is the socket, @2 the code bundle and @3 the seccomp filter.
         child_fds = [
             stderr_write,
@@ -420,6 +429,7 @@ class BwrapLauncher:
         ]
         fds_to_close = [stderr_write, *child_fds[2:]]
         library_arg = "-1"
+
         try:
             argv = self.base_argv(
                 disk, extra_mounts, init_only=image is not None, host_dir=host_dir
@@ -428,11 +438,13 @@ class BwrapLauncher:
                 argv += ["--seccomp", "@3"]
             else:  # the init loads the filter, once it has mounted the image
                 argv += mounts.image_mount_args(self.spawner.stage_image(image, uid))
+
             as_root = not self.features.user_namespace
             if self._library_fd is not None and not as_root:
                 child_fds.append(code_bundle.reopen_readonly(self._library_fd))
                 fds_to_close.append(child_fds[-1])
                 library_arg = f"@{len(child_fds) - 1}"
+
             files = (
                 mounts.etc_files(uid) if as_root else mounts.etc_files()
             ) | mounts.runtime_files()
@@ -450,6 +462,7 @@ class BwrapLauncher:
                 child_fds.append(code_bundle.create_memfd(content))
                 fds_to_close.append(child_fds[-1])
                 argv += ["--file", f"@{len(child_fds) - 1}", target]
+
             use_fork_server = self.use_fork_server and not as_root and image is None
             fork_env = mounts.FORK_SERVER_ENV
             if toolchain_code and toolchain_code.bundle and self._may_fork and not as_root:
@@ -457,6 +470,7 @@ class BwrapLauncher:
                 fork_env = toolchain_python.FORK_SERVER_ENV
                 child_fds[2] = code_bundle.create_memfd(toolchain_code.bundle)
                 fds_to_close.append(child_fds[2])
+
             argv += ["--remount-ro", "/", "--chdir", mounts.WORK_DIR]
             argv += (
                 mounts.fork_server_args("@2", "@1", library_arg, preload, fork_env)
@@ -465,6 +479,7 @@ class BwrapLauncher:
             )
             if image is not None:
                 argv += ["@3", *mounts.image_init_args(image, extra_mounts, resolver_files)]
+
             if as_root:
                 # bubblewrap runs as root; the init switches to this uid itself.
                 argv.append(str(uid))
@@ -478,6 +493,7 @@ class BwrapLauncher:
             guest_socket.close()
             for fd in fds_to_close:
                 os.close(fd)
+
         return msgspec.structs.replace(
             wait_for_init(host_socket, child, stderr_read, uid),
             fork_server_env=fork_env if use_fork_server else None,
@@ -629,6 +645,7 @@ def wait_for_init(
         # Of a traceback, only the last line is the cause.
         cause = output.rpartition("\n")[2] if "Traceback" in output else output
         raise SandboxError(f"The sandbox did not start: {cause or error}.") from error
+
     return StartedSandbox(
         connection=connection,
         pidfd=pidfd,

@@ -103,24 +103,29 @@ class LandlockLauncher:
             state = "is older than that of Linux 6.1" if version else "is missing or turned off"
             raise SandboxError(f"The kernel's Landlock {state}.")
         if not unconfined:
-            host_architecture()
+            host_architecture()  # raises SandboxError if there are no seccomp filters for it
+
         self._version = 0 if unconfined else version
         self._spawner = spawner
         self._unconfined = unconfined
         self.interpreter, self.interpreter_mounts = find_interpreter()
+
         # Without mounts, other uids cannot reach a Python in root's home directory.
         self.switches_uid = (
             spawner.switches_uids and is_world_readable(self.interpreter) and _can_share_pipes()
         )
+
         mountinfo = Path("/proc/self/mountinfo").read_text()
         groups = () if self.switches_uid else (os.getegid(), *os.getgroups())
         if not unconfined and _proc_hides_processes(mountinfo, groups):
             # The monitor could neither count nor kill a process that is not dumpable.
             raise SandboxError("It needs a /proc that is mounted without hidepid.")
+
         self._scratch_dir = _find_scratch_dir(scratch, must_be_shared=self.switches_uid)
         self._in_memory = _is_tmpfs(self._scratch_dir, mountinfo)
         self._allow_unmapped_memory = allow_unmapped_memory
         self._readable_paths = [mount.source for mount in self.interpreter_mounts]
+
         self._bundle_fd = code_bundle.compile_bundle(
             self.interpreter, "accord.sandbox.guest.landlock_init"
         )
@@ -159,12 +164,14 @@ class LandlockLauncher:
         SandboxError.
         """
         sandbox_dir = self._create_sandbox_dir(uid)
+
         host_socket, guest_socket = socket.socketpair()
         host_socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         stderr_read, stderr_write = os.pipe()
         fds_to_close = [stderr_write, code_bundle.reopen_readonly(self._bundle_fd)]
         argv = [*code_bundle.loader_command(self.interpreter), "@2", "@1", sandbox_dir]
         argv.append(str(self._version))
+
         try:
             child_fds = [stderr_write, guest_socket.fileno(), fds_to_close[1]]
             if self._unconfined:
@@ -186,6 +193,7 @@ class LandlockLauncher:
                 fds_to_close += map(code_bundle.create_memfd, filters)
                 child_fds += fds_to_close[-2:]
                 argv += ["@3", "@4", *_access_rules(self._readable_paths, mounts, network=network)]
+
             child = self._spawner.spawn(uid, uid, argv, child_fds)
         except BaseException:
             host_socket.close()
@@ -196,6 +204,7 @@ class LandlockLauncher:
             guest_socket.close()
             for fd in fds_to_close:
                 os.close(fd)
+
         try:
             started = wait_for_init(
                 host_socket,
@@ -329,12 +338,14 @@ def _access_rules(
     for path in (*exposed_etc_paths(), *_NSS_FILES, *readable_paths):
         if Path(path).exists():
             yield f"read:{path}"
+
     if network:
         yield "network"
         if Path("/etc/resolv.conf").exists():
             yield "read:/etc/resolv.conf"
     yield from (f"device:/dev/{name}" for name in _ALLOWED_DEVICES)
     yield from (f"noexec:/proc/{name}" for name in _ALLOWED_PROC_ENTRIES)
+
     for mount in mounts:
         validate_mount(mount)
         if mount.target not in ("", mount.source):

@@ -174,8 +174,10 @@ def build_filter(
     asm.load(_OFFSET_NR)
     if arch.has_x32_abi:
         asm.jump(_BPF_JGE, _X32_SYSCALL_BIT, "kill")
+
     numbers = arch.numbers
     asm.jump_if_equal(numbers["futex"], "futex")  # first, because threads call it often
+
     labels = dict.fromkeys(syscalls.ALLOWED_CALLS, "allow")
     labels |= dict.fromkeys(syscalls.DENIED_CALLS, "eperm")
     labels |= {
@@ -192,6 +194,7 @@ def build_filter(
         "fadvise64": "skip",
         "preadv2": "preadv2",
     }
+
     if confidential:
         labels |= _CONFIDENTIAL_LABELS
     if not has_namespaces:
@@ -202,6 +205,7 @@ def build_filter(
     if not allow_unmapped_memory:
         labels |= dict.fromkeys(syscalls.UNMAPPED_MEMORY_CALLS, "enosys")
     labels |= dict(overrides)
+
     # AArch64 lacks the older calls, such as open and fork.
     _emit_dispatch(asm, {numbers[name]: label for name, label in labels.items() if name in numbers})
     _emit_container_checks(asm)
@@ -269,14 +273,17 @@ def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     asm.load(_OFFSET_ARG0)
     asm.jump(_BPF_JSET, _CLONE_NAMESPACE_FLAGS, "eperm")
     asm.ret(_RET_ALLOW)
+
     asm.label("prlimit")  # only on the caller: changing init's limits would affect later commands
     asm.load(_OFFSET_ARG0)
     asm.jump_unless_equal(0, "eperm")
     asm.ret(_RET_ALLOW)
+
     asm.label("scheduler")  # Mono sets the default policy, and prints a warning if that fails
     asm.load(_OFFSET_ARG1)
     asm.jump_unless_equal(0, "eperm")
     asm.ret(_RET_ALLOW)
+
     # Connection-oriented Unix pairs only: a datagram socket can send to any address.
     asm.label("socketpair")
     asm.load(_OFFSET_ARG0)
@@ -284,56 +291,69 @@ def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     asm.load(_OFFSET_ARG1)
     asm.jump(_BPF_JSET, _SOCK_DGRAM_BIT, "eafnosupport")
     asm.ret(_RET_ALLOW)
+
     asm.label("socket_or_unix_stream")
     asm.load(_OFFSET_ARG0)
     asm.jump_unless_equal(_AF_UNIX, "socket")
     asm.load(_OFFSET_ARG1)
     asm.keep_bits(_SOCK_TYPE_MASK)
     asm.jump_if_equal(_SOCK_STREAM, "allow")
+
     asm.label("socket")
     asm.load(_OFFSET_ARG0)
     for family in families:
         asm.jump_if_equal(family, "netlink" if family == _AF_NETLINK else "allow")
     asm.ret(_RET_ERRNO | errno.EAFNOSUPPORT)
+
     asm.label("netlink")
     asm.load(_OFFSET_ARG2)
     asm.jump_if_equal(_NETLINK_ROUTE, "allow")
+
     asm.label("eafnosupport")
     asm.ret(_RET_ERRNO | errno.EAFNOSUPPORT)
+
     asm.label("ioctl")
     asm.load(_OFFSET_ARG1)
     for request in (*_TTY_INJECTION_IOCTLS, *_CHATTR_IOCTLS, *_PREALLOCATION_IOCTLS):
         asm.jump_if_equal(request, "eperm")
     asm.ret(_RET_ALLOW)
+
     asm.label("futex")
     asm.load(_OFFSET_ARG1)
     asm.clear_bits(_FUTEX_FLAGS)
     for operation in _FUTEX_OPERATIONS:
         asm.jump_if_equal(operation, "allow")
     asm.ret(_RET_ERRNO | errno.ENOSYS)
+
     asm.label("madvise")
     asm.load(_OFFSET_ARG2)
     for advice in _PAGE_CACHE_ADVICE:
         asm.jump_if_equal(advice, "skip")
     asm.ret(_RET_ALLOW)
+
     asm.label("preadv2")
     asm.load(_OFFSET_ARG5)
     asm.jump(_BPF_JSET, _RWF_NOWAIT, "eopnotsupp")
     asm.ret(_RET_ALLOW)
+
     asm.label("eopnotsupp")  # as on a file system without the flag
     asm.ret(_RET_ERRNO | errno.EOPNOTSUPP)
+
     asm.label("mmap")
     asm.load(_OFFSET_ARG3)
     asm.jump(_BPF_JSET, _MAP_LOCKED, "eperm")
     asm.ret(_RET_ALLOW)
+
     asm.label("setsockopt")
     asm.load(_OFFSET_ARG2)
     asm.jump_if_equal(_SO_ZEROCOPY, "einval")
     asm.ret(_RET_ALLOW)
+
     asm.label("fcntl")
     asm.load(_OFFSET_ARG1)
     for command in _DENIED_FCNTLS:
         asm.jump_if_equal(command, "einval")
+
     asm.label("allow")
     asm.ret(_RET_ALLOW)
     asm.label("skip")  # returns 0 without running the call
@@ -367,16 +387,19 @@ def build_landlock_filter(
         "ioctl": "ioctl_with_network" if network else "ioctl",
         "setsockopt": "allow" if network else "setsockopt",
     }
+
     if landlock_version < SCOPE_VERSION:
         labels["fcntl"] = "fcntl"
     if network:  # such a program shares the host's abstract names with every backend
         labels["bind"] = "allow"
     elif landlock_version < UNIX_SOCKET_VERSION:
         labels["bind"] = "eperm"  # even a socket of a pair could take an abstract name
+
     asm = _Assembler()
     asm.load(_OFFSET_ARCH)
     asm.jump_unless_equal(arch.audit_arch, "allow")  # the main filter kills these
     asm.load(_OFFSET_NR)
+
     numbers = arch.numbers
     for name, label in labels.items():
         if name in numbers:
@@ -407,8 +430,10 @@ def _emit_redirection_checks(asm: _Assembler, arch: Architecture) -> None:
     asm.jump_unless_equal(_AT_FDCWD, "allow")
     asm.load(_OFFSET_ARG2)
     asm.jump_always("open_flags")
+
     asm.label("open_redirection")
     asm.load(_OFFSET_ARG1)
+
     asm.label("open_flags")
     asm.jump(_BPF_JSET, O_TMPFILE_BIT, "notify")
     asm.jump(_BPF_JSET, O_PATH | arch.o_directory, "allow")
@@ -416,6 +441,7 @@ def _emit_redirection_checks(asm: _Assembler, arch: Architecture) -> None:
     asm.keep_bits(_CREATE_NEW_FLAGS)
     asm.jump_if_equal(_CREATE_NEW_FLAGS, "notify")
     asm.ret(_RET_ALLOW)
+
     for call, flags_offset in (("linkat", _OFFSET_ARG4), ("unlinkat", _OFFSET_ARG2)):
         asm.label(call)
         asm.load(_OFFSET_ARG0)
@@ -431,6 +457,7 @@ def _emit_landlock_checks(asm: _Assembler, arch: Architecture) -> None:
     asm.load(_OFFSET_ARG1)
     asm.jump(_BPF_JSET, _SECCOMP_FILTER_FLAG_NEW_LISTENER, "eperm")
     asm.ret(_RET_ALLOW)
+
     asm.label("sigaction")  # only calls that set the action of SIGCHLD
     asm.load(_OFFSET_ARG0)
     asm.jump_unless_equal(signal.SIGCHLD, "allow")
@@ -439,28 +466,34 @@ def _emit_landlock_checks(asm: _Assembler, arch: Architecture) -> None:
     asm.load(_OFFSET_ARG1 + _HIGH_WORD)
     asm.jump_unless_equal(0, "notify")
     asm.ret(_RET_ALLOW)
+
     for call, flags_offset in (("open", _OFFSET_ARG1), ("openat", _OFFSET_ARG2)):
         # Landlock checks only the right to read, but the kernel truncates the file.
         asm.label(f"{call}_truncation")
         asm.load(flags_offset)
         asm.keep_bits(_ACCESS_MODE_MASK | os.O_TRUNC)
         asm.jump_if_equal(os.O_RDONLY | os.O_TRUNC, "eacces")
+
         # Access mode 3 is neither reading nor writing, so Landlock allows it for every file and device.
         asm.label(f"{call}_access_mode")
         asm.load(flags_offset)
         asm.keep_bits(_ACCESS_MODE_MASK)
         asm.jump_if_equal(_ACCESS_MODE_MASK, "eacces")
         asm.jump_always(f"{call}_redirection")
+
     _emit_redirection_checks(asm, arch)
+
     asm.label("setsockopt")  # the level needs no check, because Unix sockets have only one
     asm.load(_OFFSET_ARG2)
     for option in _AUTOBIND_SOCKET_OPTIONS:
         asm.jump_if_equal(option, "eperm")
     asm.ret(_RET_ALLOW)
+
     asm.label("ioctl_with_network")  # any socket can query the host's interfaces
     asm.load(_OFFSET_ARG1)
     for request in _INTERFACE_QUERY_IOCTLS:
         asm.jump_if_equal(request, "allow")
+
     # This leaves out the requests of device drivers, FIOSETOWN, SIOCSPGRP and FIOASYNC, and those of file
     # systems, with which the owner of a file can change it through a read-only descriptor.
     asm.label("ioctl")
@@ -468,6 +501,7 @@ def _emit_landlock_checks(asm: _Assembler, arch: Architecture) -> None:
     for request in _DESCRIPTOR_IOCTLS:
         asm.jump_if_equal(request, "allow")
     asm.ret(_RET_ERRNO | errno.ENOTTY)
+
     asm.label("fcntl")
     asm.load(_OFFSET_ARG1)
     for command in _SET_OWNER_FCNTLS:
@@ -476,6 +510,7 @@ def _emit_landlock_checks(asm: _Assembler, arch: Architecture) -> None:
     asm.load(_OFFSET_ARG2)
     # On a terminal, this flag alone makes the foreground process group the owner.
     asm.jump(_BPF_JSET, os.O_ASYNC, "eperm")
+
     asm.label("allow")
     asm.ret(_RET_ALLOW)
     asm.label("notify")

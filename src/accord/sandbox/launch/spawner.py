@@ -230,11 +230,13 @@ class _SpawnServer:
                 os.setgroups([])
                 os.setresgid(gid, gid, gid)
                 os.setresuid(uid, uid, uid)
+
             fds = _set_up_child_fds(frame.fds)
             hard_limit = resource.getrlimit(resource.RLIMIT_STACK)[1]
             if hard_limit == resource.RLIM_INFINITY or hard_limit >= MAX_STACK_BYTES:
                 resource.setrlimit(resource.RLIMIT_STACK, (MAX_STACK_BYTES, hard_limit))
             argv = [b"%d" % fds[int(arg[1:])] if arg[:1] == b"@" else arg for arg in argv]
+
             for signum in _SIGNALS_TO_RESET:
                 _signal.signal(signum, _signal.SIG_DFL)
             os.execve(argv[0], argv, {b"PATH": b"/usr/bin:/bin"})  # noqa: S606

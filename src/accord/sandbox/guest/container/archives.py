@@ -54,6 +54,7 @@ def unpack_archive(directory: str, owner: str, keeps_types: bool) -> None:
     os.chdir(directory)
     directory = os.getcwd()
     account = UnixAccount(owner) if owner else None
+
     subdirectories = []
     try:
         with open(0, "rb") as source, tarfile.open(fileobj=source, mode="r|") as tar:
@@ -62,16 +63,19 @@ def unpack_archive(directory: str, owner: str, keeps_types: bool) -> None:
                 path = _join_inside(directory, entry.name)
                 if path == directory:
                     continue
+
                 _check_entry(path, entry, keeps_types)
                 entry.uid = account.uid if account else min(entry.uid, SPARE_ID)
                 entry.gid = account.gid if account else min(entry.gid, SPARE_ID)
                 if entry.islnk():
                     entry.linkname = _join_inside(directory, entry.linkname).lstrip("/")
+
                 create_entry(path, entry, stream)
                 if entry.isdir():
                     subdirectories.append((path, entry))
     except tarfile.TarError as error:
         raise OSError(errno.EINVAL, f"The archive is damaged: {error}") from error
+
     for path, entry in subdirectories:  # creating their entries has changed their times
         restore_attributes(path, entry)
 

@@ -205,6 +205,7 @@ def _write_entry(file: IO[bytes], path: str, short: str, links: dict[int, str]) 
     status = os.lstat(short)
     if (file_type := stat.S_IFMT(status.st_mode)) not in _TYPES:  # a whiteout or a socket
         return
+
     info = tarfile.TarInfo(path)
     info.type = _TYPES[file_type]
     info.mode = stat.S_IMODE(status.st_mode)
@@ -212,12 +213,14 @@ def _write_entry(file: IO[bytes], path: str, short: str, links: dict[int, str]) 
     info.gid = status.st_gid
     info.mtime = status.st_mtime
     info.pax_headers = {**_read_xattrs(short), MTIME_HEADER: str(status.st_mtime_ns)}
+
     has_links = not info.isdir() and status.st_nlink > 1
     if has_links and status.st_ino in links:
         info.type = tarfile.LNKTYPE
         info.linkname = links[status.st_ino]
     elif info.issym():
         info.linkname = os.readlink(short)
+
     if info.isreg():
         _write_file(file, info, short, status)
     else:
@@ -238,6 +241,7 @@ def _write_file(file: IO[bytes], info: tarfile.TarInfo, path: str, status: os.st
         ):
             raise Refusal(f"/{info.name} was replaced while it was being saved. Try again")
         status = opened
+
         extents = _find_data(fd, status)
         info.size = sum(size for _, size in extents)
         if info.size < status.st_size:  # GNU tar's format 0.1
@@ -245,8 +249,10 @@ def _write_file(file: IO[bytes], info: tarfile.TarInfo, path: str, status: os.st
             sparse = {"size": status.st_size, "numblocks": len(extents) + 1, "map": numbers}
             headers = {f"GNU.sparse.{key}": str(value) for key, value in sparse.items()}
             info.pax_headers = {**info.pax_headers, **headers}
+
         _write_header(file, info)
         for offset, count in _split_extents(extents):
+            # Pad a file that has shrunk, because the header already states its size.
             file.write(os.pread(fd, count, offset).ljust(count, b"\0"))
         file.write(bytes(-info.size % tarfile.BLOCKSIZE))
     finally:

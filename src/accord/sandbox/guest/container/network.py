@@ -229,11 +229,13 @@ def _redirect_connections() -> None:
         _attribute(1, struct.pack("!I", _socket.AF_INET)),  # NFTA_TPROXY_FAMILY
         _attribute(3, register),  # NFTA_TPROXY_REG_PORT
     )
+
     hook = _nest(
         4,  # NFTA_CHAIN_HOOK
         _attribute(1, struct.pack("!I", _NF_INET_PRE_ROUTING)),  # NFTA_HOOK_HOOKNUM
         _attribute(2, struct.pack("!i", 0)),  # NFTA_HOOK_PRIORITY
     )
+
     # Each message starts with the family and the table's name.
     table = struct.pack("B3x", _socket.AF_INET) + _attribute(1, _NFT_NAME)
     chain = table + _attribute(3, _NFT_NAME) + hook  # NFTA_CHAIN_NAME
@@ -243,6 +245,7 @@ def _redirect_connections() -> None:
         _encode_message(_NFT_MSG_NEWCHAIN, chain),
         _encode_message(_NFT_MSG_NEWRULE, rule),
     ]
+
     subsystem = struct.pack("!2xH", _NFNL_SUBSYS_NFTABLES)
     begin = _encode_message(_NFNL_MSG_BATCH_BEGIN, subsystem, flags=0)
     end = _encode_message(_NFNL_MSG_BATCH_END, subsystem, flags=0)

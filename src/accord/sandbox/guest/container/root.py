@@ -206,6 +206,7 @@ def enter_root(
         (open_path(source), target, is_writable)
         for source, target, is_writable in options["mounts"]
     ]
+
     become_root()
     unshare("net", "ipc", "uts", "cgroup")
     mount("tmpfs", BUILD_DIR)
@@ -214,9 +215,11 @@ def enter_root(
         directory = f"{state_dir}/{os.path.basename(link)}"
         os.mkdir(directory)
         os.symlink(directory, link)
+
     _create_scaffold(mounts, options["links"])
     _create_defaults(has_image=bool(layers), is_single_user=options["id_count"] == 1)
     _mount_overlay([open_path(_SCAFFOLD), *layers, open_path(_DEFAULTS)], state_dir)
+
     are_private = [_mount_host_path(*arguments) for arguments in mounts]
     mount("proc", f"{_ROOT}/proc")
     router_fds = (
@@ -224,6 +227,7 @@ def enter_root(
         if options["has_network"]
         else []
     )
+
     _configure_namespaces(options["memory_bytes"], options["id_count"])
     _mount_devices(options["memory_bytes"] // 2)
     _mount_sys(has_cgroup=has_cgroup)
@@ -269,6 +273,7 @@ def _create_defaults(*, has_image: bool, is_single_user: bool) -> None:
         write_file(f"{_DEFAULTS}/etc/apt/apt.conf.d/00accord", 'APT::Sandbox::User "root";\n')
     if has_image:
         return
+
     bin_dir = _DEFAULTS + HOST_BIN_DIR
     os.makedirs(bin_dir)
     if not shutil.which("python", path="/usr/local/bin:/usr/bin"):
@@ -276,6 +281,7 @@ def _create_defaults(*, has_image: bool, is_single_user: bool) -> None:
     for name in ("pip", "pip3"):
         write_file(f"{bin_dir}/{name}", _PIP_SCRIPT)
         os.chmod(f"{bin_dir}/{name}", 0o755)  # noqa: S103 - a command
+
     if setpriv := shutil.which("setpriv"):
         write_file(f"{bin_dir}/sudo", _SUDO_SCRIPT)
         os.chmod(f"{bin_dir}/sudo", 0o755)  # noqa: S103 - a command

@@ -114,27 +114,33 @@ def _run_init(
     filter_fd, inotify_filter_fd, *cgroup_fds = fds
     for fd in cgroup_fds:
         os.write(fd, b"0")
+
     os.sched_setaffinity(0, options["cores"])
     os.setsid()
     _rename_process(b"init")
+
     is_inotify_safe, router_fds = enter_root(options, volume_fd, has_cgroup=bool(cgroup_fds))
     # The limit that is in force when a user namespace is created caps the processes of all of the
     # zygote's containers together.
     lower_limit(resource.RLIMIT_NPROC, options["max_user_processes"])
     unshare("user")
+    # Wait until the parent has mapped the ids, which only a process outside the namespace can do.
     parent.send(b"!")
     if not parent.recv(1):
         raise OSError("The container's uids could not be mapped")
     parent.close()
+
     protect_init()
     # With CAP_SYS_ADMIN a filter needs no no_new_privs, which would disable sudo.
     load_filter(inotify_filter_fd if is_inotify_safe else filter_fd)
     drop_capabilities([*_CONTAINER_CAPABILITIES.values()])
+
     connection.send(b"ok", fds=router_fds)
     own_fd = connection.socket.fileno()
     os.dup2(0, 2)
     os.closerange(3, own_fd)
     os.closerange(own_fd + 1, max(map(int, os.listdir("/proc/self/fd"))) + 1)
+
     if not options["keeps_name_files"]:
         replace_name_files()
     Agent(connection, options["max_processes"], options["id_count"]).serve()
@@ -341,10 +347,12 @@ def main(socket_fd: int, owner: bytes) -> None:
     except OSError as error:
         connection.send(*encode_failure(error))
         return
+
     _rename_process(b"accord-zygote")
     call_libc("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel then reaps children
     gc.freeze()  # forks then share these objects' memory for good
+
     with contextlib.suppress(ConnectionBroken):
         while True:
             request = connection.recv()
@@ -353,6 +361,8 @@ def main(socket_fd: int, owner: bytes) -> None:
                     connection.socket.close()
                     _run_job(request.fds[0])
             request.close()
+
+    # The executor has disconnected. As a subreaper, this process has also adopted its jobs' orphans.
     for pid in read_file(f"/proc/self/task/{os.getpid()}/children").split():
         with contextlib.suppress(ProcessLookupError):
             os.kill(int(pid), signal.SIGKILL)

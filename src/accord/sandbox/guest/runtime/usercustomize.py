@@ -33,11 +33,13 @@ def _install_hooks() -> None:
     first, _, rest = os.environ.get("PYTHONPATH", "").partition(":")
     if first != _RUNTIME_DIR:  # not imported by the sandbox
         return
+
     sys.path.remove(_RUNTIME_DIR)
     if rest:
         os.environ["PYTHONPATH"] = rest
     else:
         del os.environ["PYTHONPATH"]
+
     try:
         pipe_stat = os.fstat(_INHERITED_RECORD_FD)
         if not stat.S_ISFIFO(pipe_stat.st_mode):  # a wrapper script uses descriptor 3 itself
@@ -48,6 +50,7 @@ def _install_hooks() -> None:
             os.close(_INHERITED_RECORD_FD)
     except OSError:  # descriptor 3 is closed, or RLIMIT_NOFILE is too low
         return
+
     original_path = sys.path[:]
     pid = os.getpid()
 

@@ -124,14 +124,17 @@ class Codec(abc.ABC):
         """Whether a change to a shared container is sent. If not, each side goes on with its own copy."""
         self.has_withheld_changes = False
         """Whether either side has changed a shared container without sending the change."""
+
         self._is_tester = is_tester
         self._number_sign = 1 if is_tester else -1
         self._last_number = 0
         self._shared: dict[int, _Shared] = {}
         self._numbers_by_id: dict[int, int] = {}
+
         self._types_by_class: dict[type, tuple[str | int, ValueType] | None] = {}
         self._types_by_tag: dict[str | int, tuple[type, ValueType]] = {}
         self._unsent_classes: list[Any] = []
+
         self._pending_numbers: list[int] = []
         """The containers whose items belong in the current message."""
         self._scalars: dict[int, Any] = {}
@@ -379,22 +382,26 @@ class Codec(abc.ABC):
         classes, encoded, contents, released, has_withheld_changes = _parse_message(data)
         self._pending_numbers = []
         self._remaining_bytes = _RESERVED_BYTES_PER_MESSAGE_BYTE * len(data)
+
         for definition in classes:
             self._create_class(*definition)
         message = self._decode_all(encoded, 0)
         items_by_number = {number: self._decode_all(items, 0) for number, items in contents}
+
         new_numbers = set(self._pending_numbers)
         require(new_numbers <= items_by_number.keys())
         for number in items_by_number.keys() - new_numbers:
             require(self.write_back or not self._is_tester)
             if self._is_tester:
                 self._overwritten.append((self._shared[number], self._shared[number].items))
+
         # Records and inner containers are filled first, because the hash of a key may depend on them.
         numbers = sorted(items_by_number, key=lambda n: self._shared[n].data_type is RECORD)
         for number in reversed(numbers):
             self._fill(self._shared[number], items_by_number[number])
         for number in new_numbers:
             self._shared[number].is_attribute = is_attribute
+
         for number in released:
             self._release(number)
         if has_withheld_changes:
@@ -428,11 +435,13 @@ class Codec(abc.ABC):
             return self._scalars.setdefault(number, sys.intern(scalar) if is_interned else scalar)
         if node[0] == "reference":
             return self._resolve_reference(*self._decode_all(node[1:], depth))
+
         is_new = node[0] == "new"
         tag, *encoded = node[2:] if is_new else node
         if tag not in self._types_by_tag:
             self._types_by_tag[tag] = _DATA_TYPES[tag].import_class(), _DATA_TYPES[tag]
         cls, data_type = self._types_by_tag[tag]
+
         parts = self._decode_all(encoded, depth)
         self._remaining_bytes -= data_type.count_reserved_bytes(parts)
         require(self._remaining_bytes >= 0)
@@ -442,6 +451,7 @@ class Codec(abc.ABC):
             raise Unsupported(
                 "An isolated test cannot send its objects in a frozenset or a view. Use a set or a list."
             ) from None
+
         if isinstance(data_type, ContainerType):
             require(is_new and self._is_foreign_number(node[1]) and node[1] not in self._shared)
             self._share(node[1], value, data_type)

@@ -90,6 +90,7 @@ class Collector:
             self._check_pytest_calls(pytest_calls)
             self.definitions = []  # pytest collects them itself
             return
+
         self.tests = [node for node in self._candidates if self._collect_definition(node)]
         self._check_assigned_tests()
         if self.tests:
@@ -99,6 +100,7 @@ class Collector:
             raise InvalidTest("The test runs pytest on itself, but defines no tests. Add them.")
         else:
             self._check_pytest_calls(pytest_calls)
+
         if self.tests and not has_files:
             self._check_pytest_is_installed()
         if not self.runs_unittest:
@@ -185,6 +187,7 @@ class Collector:
         """Note the tests of a function or class, and return whether it has any."""
         if isinstance(node, FUNCTIONS):
             return self._collect_function(node, None)
+
         members = self._list_members(node)
         methods = []
         for member in filter(self._looks_like_test, members.values()):
@@ -192,10 +195,12 @@ class Collector:
                 methods.append(member)
             elif member.name not in self.used_names and self._has_assertion(member):
                 raise InvalidTest(f"{member.name} is a nested class. Move it to the top level.")
+
         if self.is_test_case(node):
             for method in methods:
                 self._check_unittest_method(method, node)
             return bool(methods) or "runTest" in members
+
         if node.name in self.used_names and (
             "__init__" in members or not self._has_assertion(node)
         ):
@@ -321,6 +326,7 @@ class Collector:
         """Refuse what would change the outcome in pytest, but has no effect here."""
         if self.runs_unittest and not self.functions:
             return  # the test is not written for pytest
+
         nodes = list(self._reachable)
         features: list[str] = []
         for node in self.outline.statements:
@@ -330,12 +336,14 @@ class Collector:
                 features.append(node.name)
                 nodes += node.decorator_list
         features = [name for name in features if name in _UNSUPPORTED_HOOKS]
+
         for node in nodes:
             name = self.outline.resolve(node)
             if name.startswith("pytest.mark.") and name not in _SUPPORTED_MARKS:
                 features.append(name)
             elif name.startswith("pytest.") and isinstance(node, _ast.Call):
                 features += [key for key in _list_keywords(node) if key in _UNSUPPORTED_KEYWORDS]
+
         if features:
             raise InvalidTest(
                 f"The test uses {features[0]}, which needs pytest's runner. {_PYTEST_ADVICE}"
@@ -346,6 +354,7 @@ class Collector:
         outline = self.outline
         roots = [outline.tree, *self.tests]
         has_check = any(map(_is_check, outline.iter_reachable(roots)))
+
         for node in () if self.tests else outline.statements:
             # Beside other checks, an unused function is usually a helper.
             if has_check:
@@ -358,6 +367,7 @@ class Collector:
                 raise InvalidTest(
                     f"The test defines {node.name}, but never calls it. Add a call at its end."
                 )
+
         names = (node for node in outline.iter_reachable(roots) if isinstance(node, _ast.Name))
         if not has_check and not any(may_be_program(name.id) for name in names):
             raise InvalidTest(

@@ -65,6 +65,7 @@ class ProgramConnection(Codec):
         self._interface = interface
         self._builtins = dict(vars(builtins))
         self._lock = _thread.RLock()  # type: ignore[attr-defined,unused-ignore]  # not in every stub
+
         self._handles: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
         self._classes: dict[int, ClassInfo] = {}
         self._error_classes: dict[int, type] = {}
@@ -73,6 +74,7 @@ class ProgramConnection(Codec):
         """The class that the last call has instantiated, if the test has called a class."""
         self.dropped_handles: list[int] = []
         """The numbers of the handles that the test has freed since the last request."""
+
         self.is_ready = True
         """Whether a request can be sent: none is under way, and the connection is open and has not failed."""
         self.failure: Unsupported | ProgramEnded | None = None
@@ -92,6 +94,7 @@ class ProgramConnection(Codec):
 
         If it is set and the test fails, the failure is reported as unsupported.
         """
+
         self.used_interface: set[str] = set()
         """The attributes and operators that the test has tried to use on the program's objects."""
         self.refused_name = ""
@@ -100,6 +103,7 @@ class ProgramConnection(Codec):
         """The variables, modules and files that the program has failed to find."""
         self.foreign_errors: set[str] = set()
         """The exceptions, such as SystemExit or a library's, that the test could not catch by name."""
+
         self.transfer_seconds = 0.0
         """The CPU time that this side has spent on messages. The program spends about as much."""
         self.call_count = 0
@@ -154,6 +158,7 @@ class ProgramConnection(Codec):
             self.note_obstacle("The test replaces the standard input.")
         if operation == "call" and not self._builtins.items() <= vars(builtins).items():
             self.note_obstacle("The test replaces a builtin.")
+
         with self._lock:
             if not self.is_ready:
                 self.refuse("An isolated test cannot use the program during another request.")
@@ -170,10 +175,12 @@ class ProgramConnection(Codec):
             finally:
                 self.transfer_seconds += process_time() - start
             self.is_ready = self.failure is None
+
         self.has_answered |= operation not in ("import", "fetch") and not is_handle(value)
         for stream, text in ((sys.stdout, stdout), (sys.stderr, stderr)):
             if text:
                 stream.write(text)
+
         if status == "return":
             return value
         is_next = operation == "special" and arguments[1] == "__next__"
@@ -187,11 +194,13 @@ class ProgramConnection(Codec):
     def _exchange(self, operation: str, arguments: Sequence[Any]) -> tuple[str, Any, str, str]:
         """Send a request, and return the status, value, stdout and stderr of its validated reply."""
         numbers, self.dropped_handles = self.dropped_handles, []
+        # A reply may have given the test a new handle with the same number, which must stay valid.
         dropped = tuple(number for number in numbers if number not in self._handles)
         self._channel.send(self.encode([operation, dropped or None, *arguments]))
         reply = self.decode(self._channel.receive(), is_attribute=operation == "get")
         status, value, stdout, stderr = reply
         require(type(status) is type(stdout) is type(stderr) is str)
+
         if status == "unsupported":
             require(type(value) is str)
             raise Unsupported(value)
@@ -202,6 +211,7 @@ class ProgramConnection(Codec):
             # The original may hold a container that differs from the program's copy by now.
             result = value[1] if self.has_withheld_changes else original
             return "return", result, stdout, stderr
+
         if status != "return":
             value = self._build_error(value)
         elif operation == "import":
@@ -270,10 +280,12 @@ class ProgramConnection(Codec):
         require(type(kind) is str and type(number) is int)
         if len(self._classes) + len(self._error_classes) >= MAX_CLASSES:
             raise Unsupported("The program has too many classes for an isolated test. Reuse them.")
+
         if kind == "error":
             if number not in self._error_classes:
                 self._error_classes[number] = self._create_error_class(*description)
             return self._error_classes[number]
+
         class_description, own_description = description
         own_class = None if own_description is None else self._find_class(own_description)
         info = self._find_class(class_description)
@@ -326,6 +338,7 @@ class ProgramConnection(Codec):
         require(type(args) is type(fields) is tuple and set(map(type, fields)) <= {tuple})
         if issubclass(cls, SyntaxError):
             args = (text,)  # the other arguments name a file, which a traceback would quote
+
         error: BaseException
         if cls.__module__ == FOREIGN_MODULE:
             error = cls.__new__(cls)
@@ -338,11 +351,13 @@ class ProgramConnection(Codec):
             error = cls(text)
         else:
             error = cls(*args)
+
         self._check_fields(cls, fields)
         vars(error).update(fields)
         vars(error)[_TEXT_FIELD] = text
         if cause is not None:
             error.__cause__ = self._build_error(cause)
+
         if cls in (NameError, ModuleNotFoundError, FileNotFoundError):
             self.missing_names.update(text.split("'")[1:2])
         return error

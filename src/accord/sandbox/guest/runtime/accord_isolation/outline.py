@@ -69,6 +69,7 @@ class Outline:
             if isinstance(node, _DEFINITIONS):
                 unreached.setdefault(node.name, []).append(node)
         own_names = set(unreached)
+
         nodes = list(roots)
         for node in nodes:  # the list grows meanwhile
             yield node
@@ -77,6 +78,7 @@ class Outline:
             if isinstance(node, _ast.Call) and get_last_name(node.func) in _LOOKUP_FUNCTIONS:
                 while unreached:
                     nodes.extend(unreached.popitem()[1])
+
             for child in _iter_children(node):
                 needs_name = isinstance(child, _DEFINITIONS) and not isinstance(node, _ast.ClassDef)
                 # A decorator of the module's own may call the function, or register it.

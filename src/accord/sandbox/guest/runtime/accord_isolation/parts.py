@@ -117,6 +117,7 @@ class PartSuite(Suite):
         """The selected function or class, once the script has defined it."""
         self._depth = 0
         """Positive while a selected test runs."""
+
         collector.collect_for_parts()
         node = _list_versions(collector, self._name)[version]
         own_functions = collector.list_methods(node)
@@ -127,6 +128,7 @@ class PartSuite(Suite):
             for function in own_functions
             if isinstance(function, _ast.FunctionDef) and not function.decorator_list
         }.intersection(collector.functions)
+
         super().__init__(collector, modules)
         for function in {f for test in collector.tests for f in collector.list_methods(test)}:
             is_method = function not in collector.tests

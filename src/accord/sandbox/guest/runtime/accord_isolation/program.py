@@ -140,11 +140,13 @@ class _Server:
         self._work_dir = WorkDir()
         self._loader = Loader(self._work_dir)
         self._codec = ProgramCodec(self._work_dir)
+
         self._stdout = _RecordedOutput(1)
         self._stderr = _RecordedOutput(2)
         for name, output in (("stdout", self._stdout), ("stderr", self._stderr)):
             setattr(sys, name, output.text_stream)
             setattr(sys, f"__{name}__", output.text_stream)
+
         self._last_error: BaseException | None = None
         self._exports: list[tuple[Any, Sequence[str], dict[str, Any]]] = []
         """Each entry has a module, the names that the test has asked for, and their values."""

@@ -175,17 +175,20 @@ class Script:
         if isinstance(error, SuiteFailure):
             cause = "" if error.__cause__ is None else f": {describe_error(error.__cause__)}"
             return {"status": "failed", "message": f"{error}{cause}"}
+
         place = _find_last_test_frame(error.__traceback__)
         line = place.tb_lineno if place else 0
         report = {"status": "failed", "location": f"line {line}" if line else ""}
         if isinstance(error, SystemExit) and not is_from_program:
             return {**report, "message": _describe_exit(error)}
+
         assertion = next((a for a in self._assertions if a.lineno <= line <= a.end_lineno), None)
         if type(error) is AssertionError and place and not place.tb_next and assertion:
             report.update(self._explain_assertion(assertion, place), status="assertion_failed")
             if error.args:
                 report["message"] += f" {_shorten(str(error))}"
             return report
+
         ending = f", in: {self._quote(assertion)}" if assertion else "."
         if isinstance(error, ProgramEnded):
             report.update(unfinished_call=self._describe_call(), message_ending=ending)

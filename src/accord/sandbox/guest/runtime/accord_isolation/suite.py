@@ -39,6 +39,7 @@ class Suite:
         self._collector = collector
         self._program_modules = program_modules
         self._has_arguments = len(sys.argv) > 1
+
         self._defined: dict[str, Any] = {}
         """Functions and classes by name. The script's globals would also have the program's."""
         self._finished: set[tuple[type, str]] = set()
@@ -48,6 +49,7 @@ class Suite:
         self._is_watching = False
         self.is_skipped = False
         """True if this is a part whose test has neither passed nor failed."""
+
         for node in set(collector.functions):
             if not node.decorator_list:  # a decorator may expect the body to raise
                 _track_body(node, is_method=node not in collector.tests)

@@ -89,10 +89,12 @@ class _IsolatedRun:
         self.connection = ProgramConnection(
             MessagePipes(), self._work_dir, options.interface, write_back=options.write_back
         )
+
         self.report_fd = os.dup(2)
         output_fd = os.open(OUTPUT_PATH, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
         os.dup2(output_fd, 1)
         os.dup2(output_fd, 2)
+
         self._module = type(sys)("__main__")
         self._helpers: dict[str, Any] = {}
         self._importer = ProgramImporter(
@@ -147,6 +149,7 @@ class _IsolatedRun:
         options = self._options
         follows_program = options.follows_program(script)
         names = vars(self._module) if follows_program else {"__name__": "__main__"}
+
         sys.dont_write_bytecode = True
         sys.modules["__main__"] = self._module
         if options.has_files:
@@ -155,14 +158,17 @@ class _IsolatedRun:
             # The test's file holds the expected values, and the program could return its path for
             # the test to read.
             os.unlink(options.path)
+
         watch_test(self.connection, self._is_test_file)
         sys.meta_path.insert(0, self._importer)
+
         if os.path.exists(_HELPERS_PATH):
             code = compile(read_file(_HELPERS_PATH), _HELPERS_PATH, "exec", dont_inherit=True)
             exec(code, names)  # noqa: S102 - this is the sandbox
             for name in options.entry_points:
                 names.pop(name, None)
             self._helpers.update(names)
+
         if not follows_program:
             return
         exports = self._importer.load(options.modules[0], is_script=True)
@@ -202,21 +208,22 @@ class _IsolatedRun:
         connection = self.connection
         if self._options.mode != "reference" and connection.obstacle:
             if self._options.mode == "checked" and connection.doubt:
-                return (
-                    connection.doubt
-                    # The reference solution passed in isolation, so the message tells the submitter
-                    # what to change.
-                )
+                # The reference solution passed in isolation, so the message tells the submitter
+                # what to change.
+                return connection.doubt
             return f"{connection.obstacle} That needs a test without isolation."
+
         mentioned = script.mentioned_names | self._importer.mentioned_names
         if uncaught := connection.foreign_errors & mentioned:
             return (
                 f"An isolated test cannot catch {min(uncaught)}. Raise a builtin error or your own."
             )
+
         own_files = set(os.listdir(self._work_dir.path)) - {self._options.path}
         for name in sorted(connection.missing_names):
             if name in own_files or f"{name}.py" in own_files:
                 return f"The program uses {name}, which only the test has. Submit your own copy."
+
         if self._taken_names is None:
             return connection.doubt
         own_names = vars(self._module).keys() - self._helpers.keys() - self._taken_names.keys()
@@ -257,6 +264,7 @@ class _PlainRun:
         # module.
         if _PREPARE_NAME.encode() in script.source and not _hide_other_tests(script.code):
             return {"status": "failed", "message": "The other tests could not be hidden."}
+
         modules = self._options.modules
         loader = Loader(self._work_dir)
         sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # a TextIOWrapper
@@ -265,6 +273,7 @@ class _PlainRun:
         skips = watch_skips(
             self._is_program_file, self._is_test_file, lambda frame: _asks_to_skip(script, frame)
         )
+
         module = None
         try:
             follows_program = self._options.follows_program(script)
@@ -286,6 +295,7 @@ class _PlainRun:
                 return report
             if not self._has_asked_to_exit(script, error):
                 return {"status": "failed", "message": _EARLY_EXIT_MESSAGE}
+
         if skips:
             return {"status": "failed", "message": "The program tried to skip or stop the test."}
         return {"status": "skipped" if script.is_skipped else "passed"}
