@@ -81,6 +81,7 @@ class ThriftChannel(Channel):
         self._leader = leader
         self._addresses_of = addresses_of
         self._pool = pool(max_idle, connect_timeout, response_timeout, dial)
+
         self._last_address = ""
         """The judicator that responded last."""
         self._report_address = ""
@@ -88,6 +89,7 @@ class ThriftChannel(Channel):
         self._upload_lock = threading.Lock()
         self._upload_addresses: LRUCache[str, str] = LRUCache(_MAX_TRACKED_UPLOADS)
         """The judicator that received the first chunk of each upload, and so must receive the rest."""
+
         self._senders: dict[RemoteCall, Callable[..., Any]] = {
             _REPORT: self._report,
             _WRITE_BLOB: self._write_blob,
@@ -119,6 +121,7 @@ class ThriftChannel(Channel):
         except TooLarge:
             if len(report.finished) <= 1:
                 raise
+
         half = len(report.finished) // 2
         first = self._report(
             _replace(
@@ -213,17 +216,20 @@ class ThriftChannel(Channel):
         failures = []
         hold_seconds = min(max(wait, 0.0), _MAX_HOLD_SECONDS)
         trust_failure = ""
+
         if only:
             addresses = [only]
         elif call.affinity and self._addresses_of:
             addresses = list(self._addresses_of(call.affinity(*arguments)))
         else:
             addresses = self._candidates()
+
         needs_leader = call.needs_leader(*arguments)
         if needs_leader and (leader := self._leader()):
             addresses.sort(key=lambda address: address != leader)
         # A call that needs the leader only in order to wait otherwise reads the store, and so blocks.
         is_multiplexed = call.is_multiplexed and (needs_leader or call.needs_leader is never)
+
         for address in addresses:
             try:
                 result = self._pool.call(
@@ -241,9 +247,8 @@ class ThriftChannel(Channel):
                     raise _outcome_unknown_error(call.name, failures) from error
                 if len(addresses) == 1 and not (error.timed_out or error.certificate_rejected):
                     addresses.append(address)  # the judicator may just have been restarted
-            except (
-                Unavailable
-            ) as error:  # reachable but unhealthy: prefer another judicator next time
+            except Unavailable as error:
+                # This judicator is reachable but unhealthy, so prefer another one next time.
                 self._record_failure(address)
                 if not error.fields.get(TRY_NEXT_FIELD) or address == addresses[-1]:
                     raise
@@ -251,6 +256,7 @@ class ThriftChannel(Channel):
             else:
                 self._record_success(call, address)
                 return address, result
+
         message = f"No judicator can be reached. {trust_failure}." if trust_failure else None
         raise NoResponse(message, tried="; ".join(failures) or "there is no address")
 

@@ -208,6 +208,7 @@ def codec_for(hint: Any, type_id: int, element_spec: Any = None) -> TypeCodec:
         return hint
     if hint in (int, bool):
         return binary.number_codec(type_id, to_wire=hint)
+
     if hint not in _codecs:
         origin = typing.get_origin(hint)
         args = typing.get_args(hint)

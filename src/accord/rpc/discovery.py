@@ -117,6 +117,7 @@ def connect(settings: Settings, **options: Any) -> RemoteJudicator:
     if not settings.node.role:
         socket_address = local_judicator_address(settings)
         return RemoteJudicator.for_addresses(lambda: [socket_address], **options)
+
     refresh = (
         _EXECUTOR_REFRESH_SECONDS if settings.node.role == EXECUTOR else REFRESH_INTERVAL_SECONDS
     )
@@ -124,6 +125,7 @@ def connect(settings: Settings, **options: Any) -> RemoteJudicator:
     selector = JudicatorSelector(
         source, settings.node.name, SystemClock(), SystemIds(), refresh=refresh
     )
+
     options = {"dial": _dialer_for(settings), **options}
     client = RemoteJudicator.for_addresses(
         selector.addresses,

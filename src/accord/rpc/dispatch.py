@@ -50,11 +50,13 @@ def parse_request(
     header = reader.header
     if header.kind != binary.CALL:
         raise MalformedMessage(f"a message of kind {header.kind} instead of a call")
+
     method = served.get(header.name.rpartition(":")[2])
     if method is None and header.name == tracing.OBSERVE_METHOD and not observed:
         return _parse_observed(header, reader, served)
     if method is None:
         return RpcRequest(header, None, [], methods.encode_unknown_method(header))
+
     if header.name != method.wire_name:
         # Unavailable makes the node keep trying, so it joins as soon as the versions match.
         refusal = Unavailable(
@@ -64,6 +66,7 @@ def parse_request(
         return RpcRequest(
             header, method, [], method.encode_error(header.sequence, refusal, header.name)
         )
+
     try:
         return RpcRequest(header, method, method.decode_arguments(reader))
     except AccordError as error:

@@ -45,14 +45,17 @@ class MethodCodec:
         self.name = call.name
         revision = call.service.revision
         self.wire_name = f"{call.service.name}{revision}:{call.name}" if revision > 1 else call.name
+
         service = codec.load_service(call.service)
         hints = typing.get_type_hints(call.method)
         return_type = hints.pop("return")
+
         args = getattr(service, f"{self.name}_args")
         parameter_types = [
             _LOOKUP_ID_CODEC if hint in (TaskId, BatchId) else hint for hint in hints.values()
         ]
         self._args_codec = codec.record_codec(args, parameter_types, all_required=True)
+
         self._returns_value = return_type is not type(None)
         self._returns_optional = return_type in codec.OPTIONAL_RESULT_CODECS
         result_fields = (

@@ -352,11 +352,13 @@ class ConnectionPool:
         state = self._current_state()
         sequence = next(state.sequences) & 0x7FFFFFFF
         message = method.encode_request(sequence, arguments)
+
         if is_multiplexed:
             try:
                 return self._share(state, address).call(method, message, sequence, wait)
             except JudicatorError as remote:
                 raise remote.error from None
+
         connection = self._acquire(state, address)
         with state.lock:
             state.busy[connection] = address

@@ -140,6 +140,7 @@ class _Connection:
         self.sock = sock
         self.peer = peer
         self.frames = frames
+
         self.open_count = 0
         """The number of calls whose Future has not been answered."""
         self.max_open_count = MAX_OPEN_CALLS
@@ -150,6 +151,7 @@ class _Connection:
         identified.
         """
         self.calls_left = math.inf
+
         self.busy = False
         """True while a thread is serving the connection."""
         self.has_new_events = False
@@ -159,10 +161,12 @@ class _Connection:
         """When (monotonic) the next frame must have started."""
         self.closed = False
         self.is_evicted = False
+
         self.node: Peer | None = None
         """The caller, if it has a certificate."""
         self.certificate_expires_at = math.inf
         """When the caller's certificate expires, in seconds since the epoch."""
+
         self._service = service
         self._lock = threading.Lock()
         self._executor: tuple[ExecutorName, RegistrationId] | None = None
@@ -222,12 +226,15 @@ class RpcServer:
         self._untrusted_observer = CallObserver(clock, with_tracebacks=False)
         self.address = address
         """The listening address. After ``start`` it has the actual port."""
+
         self._clock = clock
         self._max_connections = max_connections
         self._unauthenticated_idle_timeout = unauthenticated_idle_timeout
         self._frame_timeout = frame_timeout
+
         self._large_frame_budget = _ByteBudget(LARGE_FRAME_BUDGET_BYTES, frame_timeout, clock)
         self._parse_lock = threading.Lock()
+
         self._listener: socket.socket | None = None
         self._accept_thread: threading.Thread | None = None
         self._lock = threading.Lock()
@@ -338,6 +345,7 @@ class RpcServer:
         if full:
             sock.close()
             return
+
         try:
             set_tcp_options(sock)
             if self._security is not None:  # a worker does the handshake
@@ -426,6 +434,7 @@ class RpcServer:
         """
         if self._security is None:
             return self._service.channel
+
         sock = connection.sock
         assert isinstance(sock, ssl.SSLSocket)  # noqa: S101  # see _add_connection
         try:
@@ -435,12 +444,14 @@ class RpcServer:
         except ssl.SSLError as error:
             _linger(sock)
             raise _ClientRejected(f"the TLS handshake failed: {error.reason or error}") from error
+
         certificate = sock.getpeercert()
         connection.node = peer_from_certificate(certificate)
         if certificate:
             connection.certificate_expires_at = ssl.cert_time_to_seconds(
                 str(certificate["notAfter"])
             )
+
         if connection.node is None:
             connection.calls_left = MAX_ANONYMOUS_CALLS
         elif connection.node.role == EXECUTOR:

@@ -135,15 +135,18 @@ class WorkerPool:
             more_woken = False
             if self._stopped or not ready:
                 return self._idle_count < MIN_IDLE_THREADS and not self._stopped
+
             ((fd, events),) = ready
             if fd == self._wakeup_fd:
                 fd = self._woken.popleft()
                 events = WOKEN
                 more_woken = bool(self._woken)
+
         if more_woken:
             os.eventfd_write(self._wakeup_fd, 1)
         if was_last_idle:
             self._add_thread()
+
         if fd != _ALL_DUE_SOCKETS:
             self._handle(fd, events)
         while fd == _ALL_DUE_SOCKETS and (due_fd := self._next_due()) is not None:
