@@ -64,16 +64,19 @@ def parse_time(text: str, field: str, zone: str) -> float | None:
     seconds = parse_timestamp(text, field)
     if seconds is None or re.fullmatch(r"[\d.e+]+", text):
         return seconds
+
     if ":" not in text:  # a date alone could mean the start or the end of that day
         raise Invalid(f"{field} has no time of day. Write it as 2026-12-24 18:00.", field=field)
     if not 0 <= seconds <= MAX_TIME_SECONDS:
         raise Invalid(f"{field} must lie between the years 1970 and 3000.", field=field)
+
     try:
         local = datetime.datetime.fromisoformat(text)
     except ValueError:  # an offset in a form that only parse_timestamp accepts
         return seconds
     if local.tzinfo:
         return seconds
+
     seconds = local.replace(tzinfo=zoneinfo.ZoneInfo(zone)).timestamp()
     if to_local(seconds, zone).replace(tzinfo=None) != local:
         raise Invalid(

@@ -241,6 +241,7 @@ def adjust(
             "Give --extension, --extra-attempts, --points, --comment, --excused or --void.",
             EXIT_USAGE,
         )
+
     with connect(url, token) as client:
         if void:
             earlier = [
@@ -251,6 +252,7 @@ def adjust(
         stored = client.adjust(name, user, **changes)
         entry = next((entry for entry in client.scores(name) if entry.user == user), None)
         assignment = client.assignment(name)
+
     score = entry.score if entry else None
     facts = ["no score" if score is None else f"{score:g} points"]
     if stored["extra_attempts"] and assignment.max_attempts:
@@ -262,6 +264,7 @@ def adjust(
     if stored["excused"]:
         facts.append("is excused")
     print(f"{user} has {', and '.join(facts)}")
+
     if entry and score is not None and round(score - entry.max_score, 6) > 0:
         print(
             f"That is above the maximum of {entry.max_score:g}, where an LMS may cut it off. To raise "

@@ -144,6 +144,7 @@ class AssignmentHandler(AssignmentCalls):
         entry = None if is_assignment else self._find_problem(name, viewer)
         if entry and entry.owner == viewer:
             return Targets(items=(problem_target(entry),))
+
         targets: list[Target] = []
         for course in courses:
             if not is_assignment:
@@ -152,6 +153,7 @@ class AssignmentHandler(AssignmentCalls):
                 named = tuple(a for a in course.assignments if a.name == name)
             if not is_assignment or course.name == course_name:
                 targets += (t for t in self._visible(course, named, viewer) if t.is_active)
+
         # If a shared problem is also assigned to the user, only the assignment is returned, so that
         # their submissions count in the course.
         if (
@@ -160,6 +162,7 @@ class AssignmentHandler(AssignmentCalls):
             and all(target.entry.name != entry.name for target in targets)
         ):
             targets.append(problem_target(entry))
+
         if not targets:
             raise problem_not_found(reference)
         return Targets(items=tuple(targets))
@@ -224,6 +227,7 @@ class AssignmentHandler(AssignmentCalls):
     def copy_course(self, course: str, user: str, copy: CourseCopy) -> Course:
         check_constraints(copy)
         source = self._courses.get_course(course)
+
         now = self._store.now()
         days = copy.shift_days
         zone = source.timezone
@@ -241,6 +245,7 @@ class AssignmentHandler(AssignmentCalls):
                 ends=add_days(contest.ends, days, zone),
             ),
         )
+
         created = self._courses.create_course(
             apply_course_change(Course(name=copy.name, owner=owner, created=now), change)
         )

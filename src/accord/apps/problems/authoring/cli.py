@@ -95,6 +95,7 @@ def push(
         package = read_package(directory)
     except ValueError as error:
         raise CliError(str(error)) from error
+
     options = AutograderOptions(
         points=points,
         solution=solution,
@@ -105,15 +106,18 @@ def push(
     package = apply_options(package, options)
     for note in package.notes:
         print_progress(note.removesuffix("."))
+
     audience = {"courses": course or [], "everyone": everyone} if course or everyone else None
     if audience is None and "audience" in package.problem:
         print_progress(f"accord.yaml shows the problem to {package.problem['audience']!r}")
+
     with connect(url, token) as client:
         name = name or (directory.resolve().name if directory.is_dir() else directory.stem)
         stored, trials = push_package(
             client, name, package, audience, force=force, report=print_progress
         )
         scores = client.scores(stored.name) if stored and stored.version > 1 else []
+
     if json and stored:
         print_json(stored.raw)
     elif trials:
@@ -121,12 +125,14 @@ def push(
     for trial in trials:
         if trial.warning:
             print_progress(f"{trial.name}: {trial.warning}")
+
     if stored is None:
         failed = next(trial for trial in trials if not trial.passed)
         raise CliError(
             f"The problem was not stored, because {failed.name} got an unexpected verdict. Fix the "
             "program or the tests, or store it with --force."
         )
+
     if not json:
         case_count = sum(group["case_count"] for group in stored.groups)
         tests = "an autograder" if stored.autograder else f"{case_count} tests"

@@ -90,14 +90,17 @@ def push_autograder(
             "the problem a name (--name)."
         )
     _check_settings(autograder, force=force, report=report)
+
     solution = upload_files(client, [autograder.solution]) if autograder.solution else None
     stem = name.partition("@")[0][:47]
     environment = _build_image(client, f"autograder-{stem}", autograder, report)
+
     try:
         document = {**problem, "environment": environment, "points": autograder.points}
         document["network"] = autograder.network
         if autograder.allow_single_user:
             document["requires"] = {**problem.get("requires", {}), "allow_single_user": True}
+
         trials = []
         if solution is not None:
             report("Running the autograder on the solution")
@@ -109,9 +112,11 @@ def push_autograder(
                 raise Invalid(
                     "The solution does not show the full score. Give the points (--points)."
                 )
+
         stored = client.put_autograder(name, document)
     finally:
         client.delete_environment(environment)  # a problem keeps its own reference to the image
+
     for warning in stored.warnings:
         report(warning.removesuffix("."))
     return stored, trials
@@ -126,6 +131,7 @@ def _check_settings(autograder: Autograder, *, force: bool, report: Callable[[st
         )
     if not 0 <= (autograder.points or 0) < math.inf:
         raise Invalid("The points must be a number of at least 0.")
+
     if autograder.network_commands and not autograder.network:
         warning = (
             f"run_autograder uses {', '.join(autograder.network_commands)}, but has no network"
@@ -136,6 +142,7 @@ def _check_settings(autograder: Autograder, *, force: bool, report: Callable[[st
                 "solution (--solution) to show that it works anyway."
             )
         report(warning)
+
     if autograder.solution is None:
         report(
             "There is no solution, so the autograder is not tried. Submit one before your students do"
@@ -150,6 +157,7 @@ def _build_image(
     if not base:
         has_own_base = client.environments(_DEFAULT_BASE_ENVIRONMENT)
         base = _DEFAULT_BASE_ENVIRONMENT if has_own_base else _DEFAULT_BASE_IMAGE
+
     report(f"Building the image: setup.sh on {base}. The first time, this can take minutes")
     workspaces = WorkspaceClient(client)
     build = workspaces.build(
@@ -167,6 +175,7 @@ def _build_image(
             "setup.sh failed. If it could not download something, ask an administrator to add that host "
             f"to sandbox.allowed_hosts. Its output ends with:{output}"
         )
+
     environment = f"autograder-{build.id[:12]}"
     workspaces.save_build(snapshot, build, environment)
     return environment
@@ -189,12 +198,14 @@ def _try_solution(
         task = client.wait(client.submit_to(name, **solution).id)
     finally:
         client.delete_problem(name)
+
     if task.verdict is None:
         raise Invalid(f"The solution could not be run. {client.explain(task.id)}")
     results = client.autograder_report(task.id)
     if results["error"]:
         actual = f"{results['error']} {results['stdout'][-_MAX_QUOTED_CHARS:]}"
         return Trial("the solution", "graded", actual, passed=False), points
+
     if results["leaderboard"]:
         report("Leaderboard values are shown with each submission, but students are not ranked")
     if results["score_visibility"] != "visible":

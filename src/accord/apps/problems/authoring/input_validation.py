@@ -38,10 +38,12 @@ def validate_inputs(
     invalid_names = [case["name"] for case in validators[0].invalid] if validators else []
     unrejected = set(invalid_names)
     has_run_all = True
+
     for validator in validators:
         if not validator.program:
             has_run_all = False
             continue
+
         try:
             program = resolve_files(validator.program)
             valid = _drop_repeats(validator.valid)
@@ -58,12 +60,14 @@ def validate_inputs(
                 was_tried=False,
             )
             continue
+
         rejected = [n for n, is_accepted in enumerate(accepted) if not is_accepted]
         unrejected -= {cases[n]["name"] for n in rejected if n >= len(valid)}
         wrong = [cases[n] for n in rejected if n < len(valid)]
         warning = _explain_rejection(client, program, wrong[0]) if wrong else ""
         actual = f"rejects {len(wrong)} of {len(valid)} inputs" if wrong else "valid inputs"
         yield _build_trial(validator.name, "valid inputs", actual, warning)
+
     if invalid_names and has_run_all:
         first = min(unrejected, default="")
         actual = f"{len(unrejected)} of {len(invalid_names)} pass" if first else "rejected"

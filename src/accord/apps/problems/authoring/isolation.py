@@ -42,12 +42,14 @@ def decide_isolation(
     cases = [case for group in problem["groups"] for case in group.get("cases", ())]
     if tester.get("isolated") is False:
         return
+
     # All test cases run, even after a failure, because each may use further entry points.
     trial_cases = [{k: v for k, v in case.items() if k not in _MODE_FIELDS} for case in cases]
     trial = {name: value for name, value in problem.items() if name != "aggregator"}
     trial["interactor"] = {**tester, "reference": True}
     trial["groups"] = [{"cases": trial_cases, "stop_at_failure": False}]
     runs = [_read_isolations(name, run, len(cases)) for name, run in run_accepted(trial).items()]
+
     entry_points = set(tester.get("entry_points", ()))
     for index, case in enumerate(cases):
         isolation = combine_isolations(run[index] for run in runs)
@@ -55,6 +57,7 @@ def decide_isolation(
         # itself. They distinguish the program's names from names that are imported by default.
         if isolation and (isolation.isolated or "test" in case):
             entry_points.update(isolation.entry_points)
+
         if isolation is None or case.get("unisolated"):
             continue
         if isolation.isolated:

@@ -66,6 +66,7 @@ class _LocalConnection:
         with tempfile.SpooledTemporaryFile(_MAX_IN_MEMORY_BYTES) as stream:
             stream.writelines([body] if isinstance(body, bytes) else body or ())
             stream.seek(0)
+
             environ = EnvironBuilder(
                 target,
                 self._url,
@@ -76,6 +77,7 @@ class _LocalConnection:
             chunks, status, response_headers = run_wsgi_app(
                 cast(Any, self._app), environ, buffered=True
             )
+
         yield HTTPResponse(
             io.BytesIO(b"".join(chunks)),
             dict(response_headers),

@@ -71,12 +71,14 @@ def _convert(
         outputs=["*.svg"],
         deadline=_DEADLINE_SECONDS,
     )
+
     names = {file["name"] for file in task.outputs}
     converted = {
         page: client.upload(io.BytesIO(client.file(task.id, name)))
         for page in pages
         if (name := f"outputs/{page}.svg") in names
     }
+
     if task.exit_code == _MISSING_EXIT_CODE:
         report(
             f"{pdf.name} is not shown in the statement, because pdftocairo is not installed on the "
@@ -86,6 +88,7 @@ def _convert(
         report(
             f"{pdf.name} could not be converted in full ({task.display_status}). Convert it to PNG"
         )
+
     # If a redundant run of the task is still going, the task is left to expire as usual.
     with suppress(Conflict):
         client.purge(task.id)

@@ -48,6 +48,7 @@ def read_in_sandbox(
             f"No executor has Python, which reads packages (accord language install python). "
             f"{_ADVICE}"
         )
+
     task = client.run(
         language="python",
         archive=client.upload(io.BytesIO(_bundle_reader())),
@@ -61,6 +62,7 @@ def read_in_sandbox(
         outputs=[guest.OUTPUT_FILE],
         deadline=_DEADLINE_SECONDS,
     )
+
     if task.exit_code == guest.REFUSED_EXIT_CODE:
         raise Invalid(task.stderr[:2000].replace(f"{guest.INPUT_FILE}/", ""))
     if task.status != "success":
@@ -68,6 +70,7 @@ def read_in_sandbox(
         raise Invalid(f"The package could not be read: {reason[:500]}. {_ADVICE}")
     if not task.raw["outputs"]:
         raise TooLarge(f"The package is too large to upload here. {_ADVICE}")
+
     result = io.BytesIO(client.file(task.id, f"outputs/{guest.OUTPUT_FILE}"))
     # If a redundant run of the task is still going, the task is left to expire as usual.
     with suppress(Conflict):

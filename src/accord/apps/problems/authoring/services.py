@@ -47,19 +47,23 @@ def push_package(
     client = bind_to_courses(client, name, audience or package.problem.get("audience"))
     resolve_files = partial(_resolve_files, client, report, {})
     problem = resolve_files(convert_pdf_pictures(client, package.problem, report))
+
     active = _read_active_version(client, name)
     if audience is not None:
         problem["audience"] = audience
     elif active and "audience" not in problem:
         problem["audience"] = active.get("audience") or {}
+
     if package.autograder:
         return push_autograder(
             client, name, problem, package.autograder, force=force, report=report
         )
+
     if package.uses_pytest and "environment" not in problem:
         problem["environment"] = provide_pytest(client)
     active_limit = active.get("limits", {}).get("cpu") or 0.0
     package = replace(package, timing=replace(package.timing, active_limit=active_limit))
+
     all_choices = () if "environment" in problem else active.get("language_choices", ())
     choices = [choice for choice in all_choices if choice["pinned"]]
     pinned = {choice["language"]: choice["selector"] for choice in choices if choice["available"]}
@@ -86,8 +90,10 @@ def push_package(
 
     if has_function_tests(problem):
         decide_isolation(problem, run_accepted)
+
     with verifier_for(problem) as verifier:
         trials = [*verifier.check_outputs(), *verifier.check_submissions()]
+
     has_choice = "python" in pinned or problem.keys() & {"environment", "toolchains"}
     is_limit_derived = "cpu" not in problem.get("limits", {})
     if (
@@ -103,21 +109,25 @@ def push_package(
             problem = with_pypy
             verifier = pypy_verifier
             trials = pypy_trials
+
     if package.input_validators:
         report("Validating the inputs")
     trials += validate_inputs(client, package.input_validators, resolve_files)
     if not force and not all(trial.passed for trial in trials):
         return None, trials
+
     problem["limits"] = limits_with_time(problem, verifier.time_limit)
     if has_function_tests(problem):
         for warning in describe_weak_tests(problem, run_program):
             report(warning)
+
     _raise_full_score(problem["groups"], trials, verifier.full_score)
     unpinned = verifier.languages - {choice["language"] for choice in choices}
     # Submissions must keep getting the toolchains with which the examples were verified.
     if unpinned and "environment" not in problem:
         defaults = dict.fromkeys(sorted(unpinned), DEFAULT_SELECTOR)
         problem["toolchains"] = defaults | problem.get("toolchains", {})
+
     stored = client.put_problem(name, problem)
     for warning in stored.warnings:
         report(warning.removesuffix("."))

@@ -112,6 +112,7 @@ def assess(
     rules = example.expectations
     errors = [error for rule in rules for error in _errors(rule, run)]
     warnings = [warning for rule in rules for warning in _warnings(rule, run)]
+
     if (
         errors
         and margin_run
@@ -124,12 +125,14 @@ def assess(
         seconds = time_limit * timing.safety_margin
         messages = errors if timing.strict_margin else warnings
         messages.append(f"it needs less than {seconds:g} s, which is too close to the time limit")
+
     slowest = slowest_bounding_seconds(example, run) or 0.0
     if timing.strict_multiplier and time_limit and slowest * timing.multiplier > time_limit:
         errors.append(
             f"the time limit must be at least {timing.multiplier:g} times its {slowest:.2f} s"
         )
     errors += _range_errors(run, score_ranges)
+
     return Trial(
         example.name,
         describe_expectations(example),
@@ -190,11 +193,13 @@ def _errors(rule: Expectation, run: TrialRun) -> Iterator[str]:
     if not run.cases:
         yield run.summary
         return
+
     # DOMjudge, and the drafts of the Kattis format 2025-09, reject a partly correct program but
     # give it points.
     is_partial = rule.full_score is False and run.score > 0
     if not (_has_verdict(run.verdict, rule.overall) or is_partial):
         yield run.summary
+
     cases = run.cases_in(rule)
     forbidden = (pair for pair in cases if not _has_verdict(pair[1].verdict, rule.permitted))
     if first := next(forbidden, None):
@@ -204,6 +209,7 @@ def _errors(rule: Expectation, run: TrialRun) -> Iterator[str]:
             yield f"it does not reach the tests for “{rule.label}”"
     elif not any(_has_verdict(case.verdict, rule.required) for _, case in cases):
         yield f"no test gives {' or '.join(rule.required)}"
+
     scores = {f" in {name}": run.group_points.get(name, 0.0) for name in rule.groups}
     for place, score in (scores or {"": run.score}).items():
         if not _is_within(score, rule.score):

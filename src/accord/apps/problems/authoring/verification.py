@@ -136,6 +136,7 @@ class Verifier:
         rule = self._problem.get("expected")
         if not outputs or (isinstance(rule, Mapping) and rule.get("file")):
             return []
+
         self._report("Checking the model answers")
         cases = [
             {**o.case, "args": [], "exit_code": 0, "files": {_OUTPUT_FILE: o.output}}
@@ -146,9 +147,11 @@ class Verifier:
         problem |= self._resolve_files({"groups": [group]})
         if "output" in (limits := self._problem.get("limits", {})):
             problem["limits"] = {"output": limits["output"]}
+
         stored = self._client.put_problem(self._name, problem)
         task = self._client.submit_to(self._name, f"exec cat {_OUTPUT_FILE}", language="bash")
         run = self._await_run(task, stored, [case["name"] for case in cases])
+
         errors = [
             describe_case(name, case) if output.is_valid else f"the invalid {name} is accepted"
             # run.cases is empty if the task failed.
@@ -239,6 +242,7 @@ class Verifier:
                 )
             else:
                 self._sources[example.name] = source
+
         examples = [example for example in package.programs if example.name in self._sources]
         is_derived = self.time_limit is None
         calibration = self._calibrate(examples) if is_derived else {}
@@ -247,12 +251,14 @@ class Verifier:
         # may run very long on the others. Their times are known now, and may raise the limit.
         while is_derived and self._raise_time_limit(examples, runs):
             runs, margin_runs = self._run_under_limit(examples, calibration)
+
         if is_derived and self.time_limit:
             self._report(
                 f"The time limit is {self.time_limit:g} s, as the accepted programs need it"
             )
         elif is_derived and package.programs:
             self._report("The server's default time limit applies, because no accepted program ran")
+
         for example in examples:
             trials[example.name] = assess(
                 example,
@@ -335,12 +341,14 @@ class Verifier:
             slow = [e for e in examples if _has_bound(e, "upper") and e.name not in calibration]
         margin_limit = limit and limit * margin
         margin_runs = self._run_all(slow, margin_limit)
+
         runs = {
             name: run
             for name, run in (calibration | margin_runs).items()
             if self._is_same_under_limit(run)
         }
         runs |= self._run_all([e for e in examples if e.name not in runs], limit)
+
         if margin_limit != limit and not self._package.timing.strict_margin:
             late = [
                 example
@@ -402,6 +410,7 @@ class Verifier:
         results = task.cases
         if results and len(results) < task.case_count:
             results = list(self._client.cases(task.id))
+
         cases = [
             (case_names[case.number - 1], case)
             for case in sorted(results, key=lambda case: case.number)
@@ -413,11 +422,13 @@ class Verifier:
             return TrialRun(
                 task.verdict, ": ".join((summary, *[line.strip() for line in errors][:1]))
             )
+
         deciding = next((pair for pair in cases if pair[1].verdict == task.verdict), None)
         if task.verdict == "ok":
             summary = "accepted"
         else:
             summary = describe_case(*deciding) if deciding else describe_outcome(task, self._client)
+
         group_points = {
             problem.groups[int(n)]["name"]: score for n, score in task.group_points.items()
         }

@@ -28,21 +28,25 @@ def describe_weak_tests(
     tester = problem["interactor"]
     if not tester.get("entry_points"):
         return
+
     cases = [case for group in problem["groups"] for case in group.get("cases", ())]
     methods = {name for case in cases for name in case.get("interface") or ()}
     trial = {name: value for name, value in problem.items() if name != "aggregator"}
     trial["groups"] = [{"cases": cases, "stop_at_failure": False}]
+
     named: set[int] = set()
     for description, answer in _EMPTY_ANSWERS.items():
         source = _write_program(tester["entry_points"], methods, answer)
         modules = {"main", *tester.get("modules", ())}
         run = run_program(trial, {f"{module}.py": source for module in modules})
+
         passed = {
             case.number: name or str(case.number)
             for name, case in run.cases
             if case.verdict == "ok" and case.number not in named
         }
         named |= passed.keys()
+
         if names := list(passed.values()):
             more = len(names) - _MAX_NAMED_TESTS
             listed = ", ".join(names[:_MAX_NAMED_TESTS]) + (f" and {more} more" if more > 0 else "")

@@ -129,6 +129,7 @@ def _file_response(reference: str, version: int, name: str) -> Response:
     content = get_version(target, version).public_files.get(name)
     if content is None:
         raise NotFound(f"The problem {target.entry.name} has no such file.")
+
     media_type = _DISPLAYED_TYPES.get(name.rpartition(".")[2].lower())
     response = download_response(
         Download(
@@ -139,6 +140,7 @@ def _file_response(reference: str, version: int, name: str) -> Response:
             media_type=media_type or "application/octet-stream",
         )
     )
+
     response.headers["Cache-Control"] = "private, no-cache"
     # Browsers isolate their PDF viewer, so it needs no sandbox policy.
     if media_type == "application/pdf":

@@ -42,6 +42,7 @@ def show(name: Reference, json: Json = False, url: Url = None, token: Token = No
     if json:
         print_json(problem.raw)
         return
+
     facts = [
         ("title", problem.title),
         ("version", problem.version),
@@ -53,6 +54,7 @@ def show(name: Reference, json: Json = False, url: Url = None, token: Token = No
         ("attachments", ", ".join(problem.attachments)),
     ]
     print_fields(facts)
+
     for heading, text in (("", problem.statement), *_sample_sections(problem)):
         if text:
             print(f"\n{heading}".rstrip(" "))

@@ -98,9 +98,11 @@ class ProblemHandler(ProblemCalls):
         assignment = Assignment(name=assignment_name, problem=new.name)
         users = self._courses.resolve_names(new.owner, new.audience.users, "audience")
         new = replace(new, audience=replace(new.audience, users=tuple(users.values()), courses=()))
+
         if new.exam and not new.requires.isolation:
             isolation = self._exam_isolation(courses)
             new = replace(new, requires=replace(new.requires, isolation=isolation))
+
         chooser = self._toolchains.create_chooser()
         pins = self._toolchains.read_pins(new.name)
         replaced_pins = find_replaced_pins(new.toolchains, pins, chooser)
@@ -108,6 +110,7 @@ class ProblemHandler(ProblemCalls):
         entry = find_entry(self._store, new.name)
         active = find_version(self._store, new.name, entry.version) if entry else None
         new = merge_toolchains(new, active, chooser)
+
         size = len(encode(new))
         self._validate(new, size)
         for course in courses:
@@ -131,6 +134,7 @@ class ProblemHandler(ProblemCalls):
                     "submissions could not be rejudged. Choose another name.",
                     field="name",
                 )
+
             version = self._store_version(new, previous.latest_version + 1 if previous else 1)
             updated = build_entry(version, previous, size)
             if equivalent:

@@ -137,6 +137,7 @@ def render_statement(
     markdown = _FORMULA_PATTERN.sub(extract_formula, text)
     if len(formulas) > _MAX_TAGS or _estimate_cells(markdown) > _MAX_TABLE_CELLS:
         return _show_as_source(text)
+
     html = cmarkgfm.markdown_to_html_with_extensions(
         markdown,
         cmarkgfm.Options.CMARK_OPT_FOOTNOTES | cmarkgfm.Options.CMARK_OPT_UNSAFE,
@@ -146,6 +147,7 @@ def render_statement(
     formatting_chars = sum(map(len, _FORMATTING_TAG_PATTERN.findall(html)))
     if tag_count > _MAX_TAGS or tag_count * formatting_chars > _MAX_REPEATED_CHARS:
         return _show_as_source(text)
+
     for tag in sorted({*map(str.lower, _TAG_PATTERN.findall(html))} - _TAGS - {"section"}):
         warnings.append(f"The HTML element {tag[:100]} is not allowed, and was removed.")
     html = nh3.clean(
@@ -155,6 +157,7 @@ def render_statement(
         attribute_filter=filter_attribute,
         url_schemes={"data", *_LINK_SCHEMES},
     )
+
     html = "".join(
         _PLACEHOLDER_PATTERN.sub(lambda match: escape(restore_source(match)), part)
         if index % 2

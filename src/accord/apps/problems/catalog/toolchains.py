@@ -35,6 +35,7 @@ def merge_toolchains(
     for language, selector in _assign_language_version(new, chooser).items():
         if changes.get(language, DEFAULT_SELECTOR) == DEFAULT_SELECTOR:
             changes[language] = selector
+
     environment = new.environment
     for name, selector in changes.items():
         language = toolchain_language(name)
@@ -50,6 +51,7 @@ def merge_toolchains(
         if chooser.has_executors and chooser.select(language, selector) is None:
             wanted = pin_key(language, selector)
             raise Invalid(f"There is no toolchain {wanted}. {install_hint(wanted)}", field=field)
+
     merged = {**(previous.toolchains if previous else {}), **changes}
     return replace(
         new,
@@ -114,6 +116,7 @@ def list_choices(
     """Return the allowed languages and variants that have a toolchain, or had one."""
     names = chooser.list_names() | {pinned.name for pinned in pins.values()}
     names |= set(map(toolchain_language, names))
+
     choices = []
     for name in sorted(version.languages or names):
         language, _, variant = name.partition("@")
@@ -122,10 +125,12 @@ def list_choices(
         is_other_version = variant[:1].isdigit() or (variant and language in version.toolchains)
         if is_other_version and not version.languages:
             continue
+
         environment = version.environment
         is_decided = environment and environment.decides_toolchain(language)
         if environment and is_decided and (variant or not environment.host_python):
             continue
+
         selector = selector_for(version, language, variant)
         pinned = pins.get(pin_key(language, selector))
         if toolchain := pinned or chooser.select(language, selector):

@@ -166,12 +166,14 @@ def add(
         raise CliError(f"{output} already exists. Choose another file.", EXIT_USAGE)
     if files := [user for user in users or () if Path(user).suffix.lower() in _ROSTER_SUFFIXES]:
         raise CliError(f"To add the students of a class list, use: --from {files[0]}", EXIT_USAGE)
+
     rows: list[dict[str, str]] = [{"user": user} for user in users or ()]
     if from_:
         rows += parse_roster(decode_roster(from_.read_bytes()))
     students = extract_user_names(rows)
     if not students:
         raise CliError("Name the users to add, or give a class list with --from.", EXIT_USAGE)
+
     with connect(url, token) as client:
         _find_course(client, name)
         role = "assistant" if assistants else None
@@ -182,6 +184,7 @@ def add(
                 f"Another teacher's course has the name {person['listed_as']}, so your student is "
                 f"{person['user']}"
             )
+
     issued = {person["listed_as"]: person for person in added if person["token"]}
     token_rows: list[dict[str, Any]] = [
         {
@@ -193,6 +196,7 @@ def add(
     ]
     if token_rows:
         _write_tokens(token_rows, output)
+
     members = pluralize(len(students), "assistant" if assistants else "student")
     print_progress(f"{name}: {members} added, {pluralize(len(token_rows), 'new token')}")
 
@@ -333,6 +337,7 @@ def contest(
     )
     if remove and changes:
         raise CliError("--remove takes no other options. Leave them out.", EXIT_USAGE)
+
     with connect(url, token) as client:
         course: Mapping[str, Any] = next((c for c in client.courses() if c["name"] == name), {})
         current = course.get("contest") or {}
@@ -342,6 +347,7 @@ def contest(
             rules = None if remove else cast(ContestOptions, current | changes)
             course = client.update_course(name, contest=rules)
             current = course["contest"]
+
     if current:
         times = {
             field: format_time(current[field], course["timezone"]) for field in ("starts", "ends")

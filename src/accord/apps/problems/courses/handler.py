@@ -399,6 +399,7 @@ class CourseHandler(CourseCalls):
         owner = _read_course(stored).owner if stored else UserName(user)
         users = self.resolve_names(owner, names, "students")
         members = tuple(dict.fromkeys(users.values()))
+
         existing = {
             LOCAL_USER,
             AUDIT_USER,
@@ -410,10 +411,14 @@ class CourseHandler(CourseCalls):
         for listed in filter(self._signs_in_elsewhere, names):
             if creators[users[listed]] != owner:
                 check_address_unchanged(roster, listed)
+
+        # The course issues tokens only to users whom its owner has created, and who have no token from
+        # outside a course. A co-teacher gets none for the students of courses that they do not teach.
         managed = {member for member in members if creators[member] == owner}
         managed -= self._select_independent(managed)
         if stored and user in _read_course(stored).teachers:
             managed -= self._students_of_others(UserName(user), managed)
+
         if reissue and (foreign := {*members} - managed - {*new_users}):
             raise Invalid(
                 f"You cannot replace the token of {min(foreign)}, who does not belong only to your "
@@ -428,7 +433,9 @@ class CourseHandler(CourseCalls):
 
         rows = {users[listed]: row for listed, row in roster.rows.items() if listed in users}
         roster = Roster(columns=roster.columns, rows=rows)
+
         self._check_roster(name, owner, roster)
+        # Charge the quota first, so that a course that exceeds it gets no new members.
         self._count_users(owner, len(new_users))
         try:
             course = self._update(name, UserName(user), join)
@@ -436,10 +443,12 @@ class CourseHandler(CourseCalls):
             self._count_users(owner, -len(new_users))
             raise
         self._update_roster(course, roster)
+
         for member in new_users:  # of two teachers who create a user at once, only one gets a token
             creator = self._store.put_if_absent(CREATOR_PREFIX + member, owner.encode()).decode()
             if creator == owner:
                 managed.add(member)
+
         return Enrollment(
             course=course,
             tokens=self._issue_tokens(name, [m for m in members if m in managed], reissue=reissue),

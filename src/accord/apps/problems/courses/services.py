@@ -225,13 +225,16 @@ def enroll_users(
     _find_editable_course(name)
     if rows and len(rows) != len(users):
         raise Invalid("Give one row for each student, or none.", field="rows")
+
     roster = build_roster(dict(zip(users, rows, strict=False)))
     enrollment = problem_client().enroll(name, current_caller().user, users, reissue, roster)
+
     sign_in_url = f"{_public_url()}/sign-in#"
     members = {listed: enrollment.renamed.get(listed, listed) for listed in users}
     if role:
         roles = tuple(Member(user=user, role=role) for user in members.values())
         problem_client().set_members(name, Members(items=roles))
+
     tokens = [(listed, user, enrollment.tokens.get(user)) for listed, user in members.items()]
     items = [
         {

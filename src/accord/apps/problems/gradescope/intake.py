@@ -74,6 +74,7 @@ def build_version(name: ProblemName, owner: UserName, body: AutograderIn) -> Pro
         "redundancy": {"comparator": "exact"},
     }
     version = ProblemIntake(services, new_pending_blobs(owner), owner).build_version(name, document)
+
     if version.environment is None or version.environment.image is None:
         raise Invalid("An autograder needs an environment that is an image.", field="environment")
     if body.network and not services.settings.policy.network_allowed:
@@ -81,6 +82,7 @@ def build_version(name: ProblemName, owner: UserName, body: AutograderIn) -> Pro
             "Tasks may not use the network here. Ask an administrator to set sandbox.allowed_hosts.",
             field="network",
         )
+
     warnings = [f"Not isolated. {NOT_ISOLATED_REASON}"]
     if version.requires.allow_single_user:
         warnings.append(_SINGLE_USER_WARNING)

@@ -77,6 +77,7 @@ def build_report(task_id: str) -> AutograderReportOut:
     result = result_of(task)
     if result is None or not autograder.has_autograder(task.spec):
         raise NotFound("No autograder has run this task. If it is pending, wait for it.")
+
     released = list_released(task)
     if result.points is None:
         if "hidden" not in released:
@@ -85,6 +86,7 @@ def build_report(task_id: str) -> AutograderReportOut:
         return AutograderReportOut(
             error=f"This submission has no score. {reason}", stdout=_read_log(result)
         )
+
     results = autograder.parse_results(read_output_file(result, autograder.RESULTS_FILE))
     report = AutograderReportOut(
         score_visibility=results.score_visibility, tests=_list_tests(results, released)

@@ -60,6 +60,7 @@ def attach_metadata(task: NewTask, target: Target, version: ProblemVersion) -> N
     adjustment = target.adjustment
     if task.user != current_caller().user:
         adjustment = problem_client().all_adjustments(target.key).of(task.user)
+
     deadline = target.deadline(adjustment)
     has_late_days = deadline.cutoff > deadline.due
     dates = {
@@ -67,6 +68,7 @@ def attach_metadata(task: NewTask, target: Target, version: ProblemVersion) -> N
         "due_date": _format_time(deadline.due, target),
         "late_due_date": _format_time(deadline.cutoff, target) if has_late_days else None,
     }
+
     metadata = {
         "id": _derive_id(current_services().ids.random_string()),
         "created_at": _format_time(now, target),
@@ -84,6 +86,7 @@ def attach_metadata(task: NewTask, target: Target, version: ProblemVersion) -> N
         "users": [{**_describe_user(target, task.user), "assignment": dates}],
         "previous_submissions": _list_previous_submissions(target, task.user),
     }
+
     blobs = new_pending_blobs(name_hidden_account(task.user))
     content = blobs.enqueue(io.BytesIO(msgspec.json.encode(metadata)))
     blobs.send_contents([content])

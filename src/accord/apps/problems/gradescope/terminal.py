@@ -32,6 +32,7 @@ def print_report(client: Client, task: Task) -> None:
     if task.verdict is None:
         print(f"{task.id} {task.display_status}")
         return
+
     report = client.autograder_report(task.id)
     if report["error"]:
         print(f"{task.id} {_remove_control_characters(report['error'])}")
@@ -41,6 +42,7 @@ def print_report(client: Client, task: Task) -> None:
         print(f"{task.id} {report['score']:g} of {task.max_score:g} points")
     for text in filter(None, (report["output"], report["stdout"])):
         print(_remove_control_characters(text))
+
     rows = [
         (
             _remove_control_characters(f"{test['number']} {test['name']}"),

@@ -111,10 +111,12 @@ def compute_cells(
     attempts = drop_voided(attempts, adjustments)
     submissions_by_user = group_submissions(attempts, target.entry)
     free = find_free_tasks(attempts, target)
+
     cells = {}
     for user in submissions_by_user.keys() | adjustments.items.keys():
         if adjustments.of(user).excused:
             continue
+
         end = max(contest.ends, adjustments.of(user).extension or 0)
         submissions = [
             submission
@@ -125,6 +127,7 @@ def compute_cells(
         judged = [
             s for s in submissions if s.add_time < hidden_from and s.status not in OPEN_STATUSES
         ]
+
         if contest.ranking == "icpc":
             cell = _icpc_cell(max_points, submissions, judged)
         else:
@@ -139,6 +142,7 @@ def compute_cells(
                 if score
                 else ContestCell(0, pending, max_score=target.points)
             )
+
         if not submissions and cell.score is None:
             continue
         if jury:

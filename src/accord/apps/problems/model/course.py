@@ -165,9 +165,11 @@ def apply_course_change(course: Course, change: CourseChange) -> Course:
                 dict.fromkeys(validate_name(entry, field) for entry in updates[field])
             )
     check_constraints(CourseChange(**updates))
+
     del updates["accepts_invitation"]
     if updates.pop("removes_contest"):
         updates["contest"] = None
+
     if change.timezone is not None:
         check_timezone(change.timezone)
     if change.students is not None:
@@ -178,9 +180,11 @@ def apply_course_change(course: Course, change: CourseChange) -> Course:
         updates["assignments"] = tuple(current.get(name, new) for name, new in listed.items())
     if change.contest:
         _check_contest(change.contest)
+    # Naming a teacher only invites them. They join the course when they accept.
     if (named := updates.get("teachers")) is not None:
         updates["teachers"] = tuple(user for user in named if user in course.teachers)
         updates["invited"] = tuple(user for user in named if not course.is_taught_by(user))
+
     updated = msgspec.structs.replace(course, **updates)
     check_table_size(len(updated.members), len(updated.assignments))
     return updated

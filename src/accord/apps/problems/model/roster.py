@@ -156,6 +156,7 @@ def parse_roster(text: str) -> list[dict[str, str]]:
         raise Invalid(f"The class list is not valid CSV: {error}.", field="students") from error
     if not rows:
         return []
+
     header = rows[0]
     check_table_size(len(rows) - 1, len(header))
     if len(header) == 1 and _simplify(header[0]) not in _HEADINGS:
@@ -164,6 +165,7 @@ def parse_roster(text: str) -> list[dict[str, str]]:
         raise Invalid(
             "The class list has no header row. Add one, such as: name,email", field="students"
         )
+
     people = [
         dict(itertools.zip_longest(header, row[: len(header)], fillvalue="")) for row in rows[1:]
     ]

@@ -220,6 +220,7 @@ def compute_scores(
     by_user = group_submissions(attempts, target.entry)
     by_version = _scores_by_version(attempts, target, max_points, adjustments) if versions else {}
     free = find_free_tasks(attempts, target)
+
     scores = (
         score_submissions(
             user,
@@ -232,6 +233,7 @@ def compute_scores(
         )
         for user in by_user.keys() | adjustments.items.keys()
     )
+
     return [
         msgspec.structs.replace(score, versions=by_version[score.user])
         if score.user in by_version
@@ -291,6 +293,7 @@ def score_submissions(
     if adjustment.excused:
         _, used = _select_eligible(submissions, target, adjustment, free)
         return Score(user=user, problem=target.key, attempts=used, state=EXCUSED)
+
     manual = adjustment.points
     if not submissions:
         without_task = Score(
@@ -304,6 +307,7 @@ def score_submissions(
             state=VOID if adjustment.voided else "",
         )
         return without_task if manual is not None or adjustment.voided else None
+
     due = target.due_time(adjustment)
     zone = target.timezone
 
@@ -318,6 +322,7 @@ def score_submissions(
         else attempt
         for attempt in eligible
     ]
+
     if combine:
         # Each version is combined on its own, because the groups of two versions need not correspond.
         find_first = target.entry.find_first_equivalent
@@ -326,6 +331,7 @@ def score_submissions(
             parts = [attempt for attempt in scored if find_first(attempt.version) == version]
             combined = combine([(part, penalize(1, part.add_time)) for part in parts])
             candidates.append(max(parts, key=_by_points)._replace(points=combined))
+
     counted = _counted_submission(candidates, target, max_points)
     points = counted.points
     test_points = target.entry.points if points is None else max_points[counted.version]

@@ -248,6 +248,7 @@ def _render_course(
     name: str, tab: str, added: list[PersonOut] | None = None, error: AccordError | None = None
 ) -> str:
     course = get_editable_course(name)
+
     content: dict[str, Any] = {}
     if tab == "assignments":
         content = _describe_assignments(course)
@@ -255,6 +256,7 @@ def _render_course(
         members = list_members(course)
         edited = next((m for m in members if m.user == request.args.get("member")), None)
         content = {"members": members, "edited": edited, "added": added}
+
     return render_template(
         f"course_{tab}.html",
         course=course,

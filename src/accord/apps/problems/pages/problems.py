@@ -113,11 +113,13 @@ def index() -> str:
     cursor = request.args.get("cursor", "")
     sections = [] if search or cursor else [_course_section(entry) for entry in visible_courses()]
     listed = {target.entry.name for section in sections for target in section.problems}
+
     page = list_visible_problems(ProblemQuery(search=search, cursor=cursor))
     others = [problem_target(entry) for entry in page.items if entry.name not in listed]
     if others or not sections:
         title = "Other problems" if sections else ""
         sections.append(Section(title=title, problems=others))
+
     next_url = None
     if page.next:
         next_url = f"{url_for('.index')}?{urlencode({'search': search, 'cursor': page.next})}"
@@ -265,6 +267,7 @@ def change_rules(course: str, name: str) -> Response | tuple[str, int]:
     """Change an assignment's deadline, late policy, attempts and visibility."""
     form = request.form
     get_editable_course(course)
+
     try:
         fields = {
             **{field: form.get(field, "") for field in ("title", "opens", "closes")},
@@ -328,8 +331,10 @@ def _render_tab(reference: str, tab: str, error: str = "") -> str:
     tabs = list_tabs(target)
     if tab not in tabs or tab == "scores":  # scores.show renders that one
         tab = tabs[0] if tabs else "statement"
+
     head = describe_head(target, tab)
     student = UserName(request.args.get("user", "").strip() if tabs else "")
+
     match tab:
         case "statement":
             submitter = student if student and target.course else current_caller().user
@@ -349,6 +354,7 @@ def _render_tab(reference: str, tab: str, error: str = "") -> str:
             content = {"related": list_related_targets(target)[1:]}
         case _:
             content = {}
+
     local = partial(format_local, zone=target.timezone)
     return render_template(f"problem_{tab}.html", **head, **content, local=local, error=error)
 

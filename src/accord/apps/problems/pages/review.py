@@ -120,16 +120,19 @@ def _render(target: Target, error: str = "") -> str:
     members = list_members(get_graded_course(target.course))
     students = [m for m in members if m.role == "student" and section in (None, m.section)]
     users = [student.user for student in students]
+
     user = UserName(request.args.get("user") or next(iter(users), ""))
     if user not in users:
         raise NotFound(
             f"The course {target.course} has no such student. Choose one from its scores."
         )
     position = users.index(user)
+
     scores = problem_client().scores(ScoresQuery(problems=(target.key,), user=user)).items
     score = scores[0] if scores else None
     task_id = request.args.get("task") or (score.task if score else None)
     saved = request.args.get("saved")
+
     return render_template(
         "review.html",
         target=target,
@@ -154,12 +157,14 @@ def _describe_submission(target: Target, user: UserName, task_id: str) -> dict[s
     task = view.task
     if task.user != user or summary_of(task).submitted_to != target.key:
         raise NotFound(f"{user} has no such submission to {target.reference}.")
+
     result = result_of(task)
     ran, passed = count_cases(result) if result else (0, 0)
     failures = _list_failures(task)
     start = max(0, request.args.get("start", 0, type=int))
     end = start + _FAILED_TESTS_PAGE_SIZE
     sources, omitted = _highlight_sources(task)
+
     return {
         "task": task_out(view, current_services().judicator),
         "sources": sources,
@@ -196,19 +201,23 @@ def _describe_failures(task: Task, failures: list[tuple[int, CaseResult]]) -> It
     result = result_of(task)
     if not (failures and reference and problem and result and result.execute):
         return
+
     try:
         pack = open_case_pack(reference)
     except NotFound:  # the problem was deleted, and stored again under its name
         pack = None
+
     for index, outcome in failures:
         name, texts = _describe_case(pack, index) if pack else ("", {})
         # Both ranges are empty for a hidden test case, because the executor discards its output.
         texts["Output"] = _read_output(result.execute.stdout, *outcome.stdout)
         texts["Errors"] = _read_output(result.execute.stderr, *outcome.stderr)
+
         feedback = outcome.feedback
         difference = None
         if feedback and feedback.expected is not None and feedback.actual is not None:
             difference = diff.compare(feedback.expected, feedback.actual)
+
         yield FailedTest(
             name=name or f"Test case {index + 1}",
             is_visible=index < problem.access.samples,

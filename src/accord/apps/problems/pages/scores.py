@@ -65,16 +65,19 @@ def show(name: str) -> str:
     course = get_graded_course(name) if problem else get_visible_course(name)
     if course.contest and not problem:
         return _render_contest(course)
+
     section = request.args.get("section", "")
     board = build_scoreboard(course, problem, section)
     roster = visible_roster(course)
     target = board.problems[0] if problem else None
     users = (*course.students, current_caller().user)  # a former teacher sees their own row
     profiles = {user: roster.profile_of(user) for user in users}
+
     if target:
         head = describe_head(get_target(target.reference), "scores")  # with the caller's role
     else:
         head = {"target": None, "teaches": caller_grades_course(course)}
+
     return render_template(
         "scores.html",
         course=course,
@@ -160,12 +163,14 @@ def _load_board(key: str) -> tuple[ContestBoard, str]:
     """Return a scoreboard as the caller may see it, and its rows as HTML."""
     board = fetch_contest_board(get_visible_course(key.split()[0]))
     contest = board.contest
+
     columns = zip(*(row.cells for row in board.rows), strict=True)
     is_icpc = contest.ranking == "icpc"
     if is_icpc:
         renderers = [partial(_render_icpc_cell, contest, _first_solution(c)) for c in columns]
     else:
         renderers = [partial(_render_points_cell, target) for target in board.problems]
+
     return board, "".join(
         f'<tr data-user="{row.user}"><td>{row.rank}</td><th scope="row">{row.user}</th>'
         f"<td><b>{format_points(row.score)}</b></td>{f'<td>{row.penalty}</td>' if is_icpc else ''}"

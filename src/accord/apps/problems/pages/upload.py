@@ -83,6 +83,7 @@ def upload() -> Response | tuple[str, int]:
     who = current_caller()
     services = current_services()
     who.require_role(Role.TEACHER)
+
     course = request.form.get("course", "")
     try:
         files = _name_packages(request.files.getlist("packages"), request.form.get("name", ""))
@@ -91,14 +92,17 @@ def upload() -> Response | tuple[str, int]:
             get_editable_course(course)
     except AccordError as error:
         return _render_form(error.message), STATUS_BY_CODE.get(error.code, 500)
+
     events: queue.Queue[UploadEvent | None] = queue.Queue()
     with ExitStack() as stack:
         stack.callback(events.put, None)
         stack.enter_context(services.acquire_request_slot(who.user))
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="accord-upload-")))
+
         # Copy the uploaded files, because they are closed when the request ends.
         for name, file in files.items():
             run_in_thread(partial(file.save, directory / name))
+
         options = AutograderOptions(
             points=points,
             solution=_save_solution(Path(tempfile.mkdtemp(dir=directory))),
@@ -107,11 +111,14 @@ def upload() -> Response | tuple[str, int]:
             allow_single_user="allow_single_user" in request.form or None,
         )
         force = "force" in request.form
+
         push = partial(
             _push, make_local_client(), services.settings, events.put, course, options, force
         )
+        # pop_all hands the request slot and the directory to the thread, which outlives this request.
         arguments = (push, [directory / name for name in files], events.put, stack.pop_all())
         threading.Thread(target=_push_all, args=arguments, name="upload", daemon=True).start()
+
     page = stream_template("upload_result.html", events=_follow(events), course=course)
     return Response(page)
 

@@ -133,6 +133,7 @@ def _scores_document(board: Scoreboard, roster: Roster, tests: Verdicts | None) 
         }
         for row in board.rows
     ]
+
     return {"problems": _describe_problems(board), "items": rows}
 
 
@@ -161,6 +162,7 @@ def _contest_document(board: ContestBoard) -> dict[str, Any]:
         }
         for row in board.rows
     ]
+
     return {
         "contest": ContestOut.from_sources(contest).model_dump(),
         "frozen": board.frozen,

@@ -19,6 +19,7 @@ def scores(name: Reference, json: Json = False, url: Url = None, token: Token = 
     with connect(url, token) as client:
         problem = client.problem(name)
         user_scores = client.scores(name)
+
     versions = sorted({number for entry in user_scores for number in entry.versions}, key=int)
     columns = ("user", "score", "attempts", "task", *(f"version {n}" for n in versions))
     has_assignments = bool(problem.assignments)
@@ -27,6 +28,7 @@ def scores(name: Reference, json: Json = False, url: Url = None, token: Token = 
     is_rejudged = any(entry.previous_max_score is not None for entry in user_scores)
     if is_rejudged:
         columns = (*columns, "before the rejudge")
+
     rows = [
         (
             *([entry.assignment or ""] if has_assignments else []),
@@ -39,6 +41,7 @@ def scores(name: Reference, json: Json = False, url: Url = None, token: Token = 
         )
         for entry in user_scores
     ]
+
     print_json_or_table([entry.raw for entry in user_scores], columns, rows, json=json)
     warn_about_outdated_scores(name, user_scores)
 

@@ -106,6 +106,7 @@ def verdicts_csv(board: Scoreboard, roster: Roster, verdicts: Verdicts) -> str:
     """Return one problem's per-case verdicts: 1 for a passed test case, otherwise 0."""
     # An outdated submission may have more test cases than the active version.
     case_count = max([board.problems[0].entry.case_count, *map(len, verdicts.items.values())])
+
     rows = {}
     for row in board.rows:
         (score,) = row.scores
@@ -119,6 +120,7 @@ def verdicts_csv(board: Scoreboard, roster: Roster, verdicts: Verdicts) -> str:
             *_format_version_columns(score),
             score.void_submissions if score else "",
         ]
+
     header = [
         *range(1, case_count + 1),
         "score",
@@ -235,6 +237,7 @@ def zip_submissions(
             submitted = submission.submitted
             number = numbers[problem, user] = numbers.get((problem, user), 0) + 1
             directory = f"{problem}/{user}/{number}"
+
             status = judging.status
             note = ""
             toolchain = ""
@@ -244,6 +247,7 @@ def zip_submissions(
                 if judged := result_of(stored):
                     status = display_status_of(status, judged.verdict)
                     toolchain = str(judged.toolchain or "")
+
                 for name, content in _source_files(restore_source_name(stored.spec)).items():
                     # Read the file before creating its zip entry, because a streamed entry cannot
                     # be taken back if the file is missing or damaged.
@@ -253,6 +257,7 @@ def zip_submissions(
                         # back to the caller in the meantime.
                         for _ in read(content):
                             yield b""
+
                     entry = _make_entry(f"{directory}/{name}", submitted, content.size)
                     with archive.open(entry, "w") as target:
                         target.write(first)
@@ -263,6 +268,7 @@ def zip_submissions(
                 note = "files were deleted"
             except Corrupt:
                 note = "files are damaged on the server"
+
             result = (status, _format_number(judging.points), submission.days_late)
             table.append(
                 (
@@ -282,6 +288,7 @@ def zip_submissions(
                 )
             )
             yield pipe.drain()
+
         archive.writestr(_make_entry("submissions.csv", 0, 0), _to_csv(table))
     yield pipe.drain()
 

@@ -57,6 +57,7 @@ def scores_out(target: Target) -> ScoresOut:
     query = ScoresQuery(
         problems=tuple(targets), user=user, versions=True, for_student=user is not None
     )
+
     items = []
     for score in problem_client().scores(query).items:
         scored = targets[score.problem]
@@ -67,6 +68,7 @@ def scores_out(target: Target) -> ScoresOut:
                 versions={str(number): points for number, points in score.versions.items()},
             )
         )
+
     return ScoresOut(
         problem=target.entry.name,
         version=target.entry.version,

@@ -46,6 +46,7 @@ def submit(
         raise CliError(
             f"Name the problem first: accord problem submit {files[0]} {name}", EXIT_USAGE
         )
+
     with connect(url, token) as client:
         has_autograder = client.problem(name).autograder
         if has_autograder:
@@ -58,10 +59,12 @@ def submit(
                 _submit_file(client, name, path, language, student, test_run=test_run)
                 for path in files
             ]
+
         done = [wait_for_task(client, task.id) for task in submitted]
         if has_autograder and not json:
             print_report(client, done[0])
             raise Exit(exit_code_of(done[0]))
+
     if json:
         print_json([task.raw for task in done])
     elif len(done) == 1:
@@ -70,6 +73,7 @@ def submit(
     else:
         rows = [(t.name, t.id, t.display_status, format_score(t)) for t in done]
         print_table(("program", "task", "status", "score"), rows, shrink_column="program")
+
     codes = [exit_code_of(task) for task in done]
     if len(codes) == 1:
         raise Exit(codes[0])

@@ -107,14 +107,17 @@ class SubmissionHandler(SubmissionCalls):
             raise Invalid("Rejudge the assignments of one version at a time.", field="keys")
         if (version := find_version(self._store, *versions.pop())) is None:
             raise problem_not_found(keys[0])
+
         student = UserName(user) if user else None
         attempts = {a for target in targets for a in self._scores.read_attempts(target, student)}
         remaining = [t for t in select_for_rejudge(attempts, version.number) if t > after]
         if not remaining and not batch:
             return RejudgeProgress()
+
         batch_id = BatchId(batch) if batch else self._create_rejudge_batch(version)
         page = remaining[:PAGE_SIZE]
         has_more = len(remaining) > PAGE_SIZE
+
         expired: set[TaskId] = set()
         presets = self._toolchains.read().presets
         for start in range(0, len(page), MAX_TASKS_PER_CALL):
@@ -128,6 +131,7 @@ class SubmissionHandler(SubmissionCalls):
                 else:
                     expired.add(task.id)
             self._batches.extend_batch(batch_id, -1, new_tasks, False)
+
         if not has_more:
             self._batches.extend_batch(batch_id, -1, [], True)
         return RejudgeProgress(

@@ -80,6 +80,7 @@ class ProblemRules(SubmissionRules):
             user = UserName(task.user if by_staff else actor or task.user)
             if user != problem.access.owner:
                 groups[problem.submitted_to, user, by_staff].append(task)
+
         with ExitStack() as reservations:
             for (key, user, by_staff), group in groups.items():
                 target = self._assignments.find_by_key(key)
@@ -88,6 +89,7 @@ class ProblemRules(SubmissionRules):
                     if "/" in key or find_entry(self._store, key):
                         raise problem_not_found(key.rpartition("/")[0] or key)
                     continue
+
                 adjustment = find_adjustments(self._store, target.key).of(user)
                 try:
                     self._check_open(target, user, adjustment, by_staff=by_staff)
@@ -164,14 +166,17 @@ class ProblemRules(SubmissionRules):
         adjustment = find_adjustments(self._store, target.key).of(user)
         if adjustment.voided and (task is None or (task.retry_of or task.id) in adjustment.voided):
             return "a teacher has voided a submission"
+
         deadline = target.deadline(adjustment)
         if (
             not (self._has_access(target, user) and target.is_published(now))
             or now >= deadline.cutoff
         ):
             return "it is closed"
+
         if change is Change.RETRY and task is not None:
             return "" if status_of(task) is Status.FAILED else "submit your program again instead"
+
         if now >= deadline.due:
             return "the deadline has passed"
         if target.contest:
@@ -243,10 +248,12 @@ class ProblemRules(SubmissionRules):
             current = _read_reservations(stored)
             now = self._store.now()
             held = {task: expiry for task, expiry in current.expiry_by_task.items() if expiry > now}
+
             attempts = self._store.task_scores([target.key], user=user)
             adjustments = find_adjustments(self._store, target.key)
             used, roots = used_attempts(drop_voided(attempts, adjustments), target)
             used |= held.keys()
+
             wanted = [roots.get(t.retry_of, t.retry_of) if t.retry_of else t.id for t in tasks]
             if not used.isdisjoint(wanted):
                 raise Forbidden(
@@ -257,6 +264,7 @@ class ProblemRules(SubmissionRules):
                     f"{user} can submit {limit} program{'' if limit == 1 else 's'} to this assignment. "
                     "A teacher can grant an extra attempt."
                 )
+
             held |= dict.fromkeys(wanted, now + RESERVATION_TTL_SECONDS)
             return encode(_Reservations(current.serial + 1, held)), wanted
 

@@ -75,6 +75,7 @@ def add_submission(
     who = current_caller()
     services = current_services()
     user = who.user if student is None else UserName(student)
+
     if user == who.user:
         target = get_target(reference)
         version = get_version(target)
@@ -86,6 +87,7 @@ def add_submission(
         version = get_version(target)
         problem = _refer_for_student(target, version, user)
         uses_attempt = True
+
     new_task = _upload_program(version, problem, document, user)
     if uses_attempt:
         program = hash_program(new_task.spec, version)
@@ -95,6 +97,7 @@ def add_submission(
             return Receipt(earlier, is_duplicate=key is None or earlier.key != key)
         # Two equal requests at the same time get the same key, so the store keeps only one.
         key = key or hashlib.sha256(encode((new_task, search.latest))).hexdigest()
+
     if version.case_pack.is_autograder:
         new_task = gradescope.attach_metadata(new_task, target, version)
     (task,) = services.judicator.add([msgspec.structs.replace(new_task, key=key)])
@@ -206,6 +209,7 @@ def _build_submission(
                 f"{', '.join(SUBMISSION_FIELDS)}.",
                 field=name[:100],
             )
+
     source_name = ""
     if version.case_pack.is_autograder:
         new_task = gradescope.build_task(intake, document)
@@ -214,6 +218,7 @@ def _build_submission(
         new_task = intake.parse(document)
         _check_language(new_task.spec, version)
     check_source_size(new_task.spec, version)
+
     problem = update_record(problem, variant=new_task.spec.requires.language_version)
     spec = apply_problem(new_task.spec, version, problem, source_name)
     return msgspec.structs.replace(new_task, spec=spec)
@@ -296,10 +301,12 @@ def start_rejudge(reference: str, user: str) -> BatchId:
             f"This would change grades in several courses. Rejudge one at a time: {names}"
         )
     keys = [t.key for t in targets]
+
     for choice in list_language_choices(get_version(target)):
         # The toolchain is gone. The owner should replace it before any score changes.
         if not choice.available:
             raise Invalid(explain_missing_pin(target.entry.name, choice.toolchain))
+
     progress = problem_client().rejudge(keys, user, "", "")
     if (batch := progress.batch) is None:
         hint = (
@@ -308,10 +315,12 @@ def start_rejudge(reference: str, user: str) -> BatchId:
         raise AlreadyDone(
             f"Version {version} has judged everything that was submitted, or is doing so.{hint}"
         )
+
     expired = list(progress.expired)
     while progress.next:
         progress = problem_client().rejudge(keys, user, batch, progress.next)
         expired += progress.expired
+
     if expired:
         raise NotFound(
             f"The files of {len(expired)} of the submissions have expired (policy.delete_delay), or "

@@ -28,6 +28,7 @@ def run_driver(name: str, argv: list[str], stdin: bytes, expected: bytes) -> Non
     _STREAM_PATHS[0].write_bytes(stdin.replace(b"\r\n", b"\n"))
     for fd, path in enumerate(_STREAM_PATHS):
         os.dup2(os.open(path, os.O_WRONLY | os.O_CREAT if fd else os.O_RDONLY), fd)
+
     sys.argv = argv
     exit_code = None
     sys.path.insert(0, str(Path(argv[0]).absolute().parent))
@@ -37,12 +38,14 @@ def run_driver(name: str, argv: list[str], stdin: bytes, expected: bytes) -> Non
     except SystemExit as request:
         exit_code = request.code
         exit_request = request
+
     for stream in (sys.stdout, sys.__stdout__, sys.__stderr__):
         if stream is not None and not stream.closed:
             stream.flush()
     stdout, stderr = (path.read_bytes() for path in _STREAM_PATHS[1:])
     if exit_code or _split_lines(stdout) != _split_lines(expected):
         sys.exit(f"{name}: {_find_reason(stderr + stdout, exit_code)}")
+
     if exit_request is not None:
         # Pass the exit on. The test harness verifies that the driver requested it, and not the
         # submission.

@@ -109,6 +109,7 @@ def find_configured_examples(
         sections[pattern] = PackageSettings(
             {**_DEFAULT_RULES.get(pattern, {}), **section.values}, section.location
         )
+
     submissions = dict(_list_submissions(root))
     matching: dict[str, list[PackageSettings]] = {name: [] for name in submissions}
     expectations: dict[str, list[Expectation]] = {name: [] for name in submissions}
@@ -176,18 +177,21 @@ def _read_rule(
         required = tuple(code for code in required if code == "TLE")
     if not set(permitted) & set(required):
         raise section.error("required", "must have a verdict that is permitted")
+
     if "TLE" not in permitted:
         bound = "lower"
     elif required == ("TLE",):
         bound = "upper"
     else:
         bound = ""
+
     phrases = [
         f"only {'/'.join(permitted)}" if len(permitted) < len(VERDICT_CODES) else "",
         f"some {'/'.join(required)}" if len(required) < len(VERDICT_CODES) else "",
         f"score {' to '.join(section.words('score'))}" if "score" in section else "",
     ]
     label = label or ", ".join(filter(None, phrases))
+
     return Expectation(
         label=f"{label} in {pattern}" if label and pattern else label,
         permitted=permitted,

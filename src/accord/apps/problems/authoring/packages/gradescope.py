@@ -41,15 +41,18 @@ def read_autograder(root: Path, scratch: Path) -> ProblemPackage:
         raise ValueError(
             f"{root} has run_autograder, but no setup.sh. Add it, even if it is empty."
         )
+
     settings = PackageSettings.load(root / "accord.yaml")
     settings.reject_unknown((*_PROBLEM_KEYS, *_OWN_KEYS))
     problem = {key: value for key, value in settings.values.items() if key in _PROBLEM_KEYS}
+
     notes = []
     # Only statement.md is shown. Other documents, such as a README, were not written for students.
     if (root / "statement.md").is_file():
         statement = read_statement(root, {})
         problem = {**statement.fields, **problem}
         notes += statement.notes
+
     script = (root / "run_autograder").read_text(encoding="utf-8", errors="replace")
     autograder = Autograder(
         archive=_pack_files(root, scratch / "autograder.tar"),

@@ -130,6 +130,7 @@ class GroupTree:
         own = self._load_config(directory)
         own.reject_unknown(_LEGACY_KEYS)
         settings = PackageSettings({**inherited, **own.values, **overrides}, own.location)
+
         name = self._name(directory)
         group = self._add_group(name, parent, **self._legacy_rules(settings, name))
         case_rules = {
@@ -137,6 +138,7 @@ class GroupTree:
             "unbounded": self._awards_points,
         }
         group |= case_rules
+
         position = len(self.groups)
         for part in self._parts(directory):
             if isinstance(part, Path):
@@ -151,6 +153,7 @@ class GroupTree:
                 self._add_group(
                     self.test_paths[case["name"]] + ".in", name, cases=[case], **case_rules
                 )
+
         if not group["cases"] and len(self.groups) == position:
             self.groups.pop()
 
@@ -207,6 +210,7 @@ class GroupTree:
         mode = settings.choice("score_aggregation", ("pass-fail", "sum", "min"), default)
         group = self._add_group(name, parent, stop_at_failure=mode != "sum")
         group["require_pass"] = self._requirements(settings, name)
+
         parts = self._parts(directory)
         subdirectories = [part for part in parts if isinstance(part, Path)]
         is_configured = any((path / f).is_file() for path in subdirectories for f in _CONFIG_FILES)
@@ -218,6 +222,7 @@ class GroupTree:
             group["cases"] = [self._load_case(case, settings) for case in cases]
         if not (group["cases"] or subdirectories):
             raise ValueError(f"{directory} has no tests. Name them 1.in and 1.ans, and so on.")
+
         children = {path: self._load_current(path, settings) for path in subdirectories}
         part_score = self._score_group(group, settings, mode, max_score, children, draft=draft)
         for path, child in children.items():
@@ -240,6 +245,7 @@ class GroupTree:
         """
         if not self._scoring:
             return None
+
         if max_score is None:
             if mode == "pass-fail" or not self._awards_points:
                 raise settings.error(
@@ -250,11 +256,13 @@ class GroupTree:
             group |= {"aggregation": mode, "unbounded": True}
             group |= {} if draft else self._validator_score("required")
             return None
+
         self.score_ranges[group["name"]] = (0.0, max_score)
         if mode == "pass-fail":
             group["points"] = max_score
             group |= {} if draft else self._validator_score("forbidden")
             return max_score
+
         stated = [
             self._max_score(child, None) for child in children.values() if "max_score" in child
         ]
@@ -263,6 +271,7 @@ class GroupTree:
                 raise child.error(
                     "max_score", f"must be a number, because {group['name']} is bounded"
                 )
+
         total = sum(filter(None, stated))
         part_score = max_score
         if mode == "sum":
@@ -273,6 +282,7 @@ class GroupTree:
                 raise settings.error("max_score", message)
             other_parts = len(group["cases"]) + len(children) - len(stated)
             part_score = (max_score - total) / max(1, other_parts)
+
         for case in group["cases"]:
             case["points"] = part_score
         group["aggregation"] = mode
@@ -417,10 +427,12 @@ class GroupTree:
             group.values | own.values, own.location if own.values else group.location
         )
         self._case_settings[stdin] = settings
+
         path = stdin.relative_to(self._data_dir).with_suffix("").as_posix()
         name = path.removeprefix("secret/")
         name = path if name in self.test_paths else name
         self.test_paths[name] = path
+
         if settings.values.get("full_feedback") and path.startswith("secret/") and not self.notes:
             self.notes.append("full_feedback has no effect: hidden test cases are never shown.")
         files = stdin.with_suffix(".files")

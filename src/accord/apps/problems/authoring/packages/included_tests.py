@@ -80,12 +80,14 @@ def _isolate(package: ProblemPackage, code: Mapping[str, Any]) -> ProblemPackage
         or not all(_is_small(case.get(key)) for case in cases for key in ("stdin", "expected"))
     ):
         return None
+
     test_names = {name for name, path in files.items() if name == argv[0] or _is_test(path)}
     public_files = {
         name: path
         for name, path in files.items()
         if name not in test_names and path.suffix not in _TEST_ONLY_SUFFIXES
     }
+
     runner = Path(__file__).with_name(_RUNNER_FILE).read_text(encoding="utf-8")
     isolated = {
         **{name: value for name, value in problem.items() if name != "commands"},
@@ -98,6 +100,7 @@ def _isolate(package: ProblemPackage, code: Mapping[str, Any]) -> ProblemPackage
         },
         "groups": [_convert_group(group, argv) for group in problem["groups"]],
     }
+
     notes = [_ISOLATED_NOTE.format(driver=argv[0])]
     if "show" not in problem:
         notes.append(_FEEDBACK_NOTE)

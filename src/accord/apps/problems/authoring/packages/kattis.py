@@ -118,6 +118,7 @@ def read_kattis(root: Path, scratch: Path) -> ProblemPackage:
     """
     meta = PackageSettings.load(root / "problem.yaml")
     ini = _load_ini(root / "domjudge-problem.ini")
+
     for key in meta.values.keys() & _LIMIT_KEYS:
         raise meta.error(key, "belongs under limits. Indent it there")
     notes = [
@@ -128,14 +129,17 @@ def read_kattis(root: Path, scratch: Path) -> ProblemPackage:
         notes.append(
             "allow_file_writing has no effect: programs may write to their working directory."
         )
+
     if "constants" in meta:
         root = _substitute_constants(root.resolve(), meta.section("constants"), scratch)
     version = meta.choice(
         "problem_format_version", (_VERSION, *_LEGACY_VERSIONS, *_DRAFT_VERSIONS), "legacy"
     )
+
     types = _problem_types(meta, root)
     checking = _checking_fields(root, meta, types)
     tree = _read_groups(root, meta, version, types, checking)
+
     # A draft package without submissions.yaml gets the legacy rules for example submissions, as it
     # does in problemtools, the format's reference implementation.
     is_configured = version == _VERSION or (root / "submissions/submissions.yaml").is_file()
@@ -145,6 +149,7 @@ def read_kattis(root: Path, scratch: Path) -> ProblemPackage:
         if is_configured
         else find_examples(root, packaged=True)
     )
+
     statement = read_statement(root, {"name": ini.text("name"), **meta.values})
     limits = meta.section("limits")
     problem = {
@@ -159,6 +164,7 @@ def read_kattis(root: Path, scratch: Path) -> ProblemPackage:
     }
     if "points" in ini and "scoring" not in types:
         tree.groups[0]["points"] = ini.number("points")
+
     is_batch = not types & {"interactive", "multi-pass"}
     validators = read_input_validators(root, tree.valid_inputs(), tree.invalid_inputs(), notes)
     return ProblemPackage(
@@ -264,6 +270,7 @@ def _checking_fields(root: Path, meta: PackageSettings, types: set[str]) -> dict
         raise ValueError(f"{root} has no validator. Put it into output_validators/.")
     if "default" in types or not (checker or interactor):
         return {"expected": {"type": "kattis", "args": args}}
+
     is_legacy = meta.text("problem_format_version", "legacy") in _LEGACY_VERSIONS
     if (
         is_legacy
@@ -274,6 +281,7 @@ def _checking_fields(root: Path, meta: PackageSettings, types: set[str]) -> dict
         raise meta.error(
             "validation", "is missing. Set it to custom to use the validator, or to default"
         )
+
     if "interactive" in types:
         interactor = checker or interactor
         checker = None

@@ -140,12 +140,14 @@ class LatexConverter:
             return self._include(
                 match["file"], verbatim=match["include"] not in ("input", "include")
             )
+
         if match["float"]:
             self._floats.append(match["float"].title())
             return r"\begin{accordfloat}{}"
         if match["float_end"]:
             del self._floats[-1:]
             return r"\end{accordfloat}"
+
         if match["caption"]:
             if len(self._floats) != 1:
                 return r"\accordcaption{}"
@@ -156,6 +158,7 @@ class LatexConverter:
                 return match[0]
             self._numbers_by_label[match["label"]] = self._caption_counts[self._floats[0]]
             return ""
+
         if match["code"] is not None:
             parts = re.split(r"((?<!\\)\$[^$]+\$)", match["code"])
             return "".join(p if i % 2 else rf"\texttt{{{p}}}" for i, p in enumerate(parts) if p)
@@ -192,11 +195,13 @@ class LatexConverter:
         """Replace the nodes that pandoc's Markdown would not show as the author meant them."""
         if isinstance(node, list):
             children = [self._transform(child) for child in node]
+            # A tuple holds the nodes that take the place of one node.
             return [
                 n for child in children for n in (child if isinstance(child, tuple) else [child])
             ]
         if not isinstance(node, dict):
             return node
+
         node = {key: self._transform(value) for key, value in node.items()}
         match node.get("t"), node.get("c"):
             case "Math", [kind, tex]:

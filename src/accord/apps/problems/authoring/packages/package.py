@@ -50,11 +50,13 @@ def read_package(path: str | Path, scratch: Path | None = None) -> ProblemPackag
     path = root = Path(path)
     if not path.exists():
         raise ValueError(f"{path} does not exist. Pass a problem's directory, or a zip file of it.")
+
     if scratch is None:
         scratch = Path(tempfile.mkdtemp(prefix="accord-"))
         atexit.register(shutil.rmtree, scratch, ignore_errors=True)
     if not path.is_dir():
         root = unpack_package(path, scratch / "unpacked")
+
     try:
         shared = check_package_links(root, find_repository(root) if path.is_dir() else None)
         if gradescope.is_autograder(root):
@@ -106,6 +108,7 @@ def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
         **overrides.values,
         "limits": {**package.problem.get("limits", {}), **limits.values},
     }
+
     problem.pop("unit_tests", None)
     test_settings = overrides.section("unit_tests")
     if package.unit_tests is None and test_settings.values.keys() - {"isolate"}:
@@ -118,17 +121,20 @@ def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
                 "belongs to an assignment. Remove it, and use: "
                 f"accord course assignment set COURSE/NAME {option}",
             )
+
     timing = package.timing
     if "cpu" in limits:  # a limit in accord.yaml need not meet the package's safety margins
         timing = dataclasses.replace(timing, strict_multiplier=False, strict_margin=False)
     problem = {name: value for name, value in problem.items() if value}
     package = dataclasses.replace(package, problem=problem, timing=timing)
+
     isolate = read_isolate(test_settings)
     # isolate_included_tests expects these fields as a package reader builds them, with paths. If
     # accord.yaml sets them, they hold unvalidated API values instead.
     has_raw_fields = overrides.values.keys() & {"groups", "include", "files"}
     if package.unit_tests or has_raw_fields or isolate is False:
         return package
+
     package = isolate_included_tests(package)
     if isolate:
         if package.problem.get("interactor", {}).get("protocol") != "python":

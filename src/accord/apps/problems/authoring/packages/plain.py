@@ -38,6 +38,7 @@ def read_plain(root: Path) -> ProblemPackage:
             if (directory / name).exists():
                 raise ValueError(f"{directory / name} needs a problem.yaml in {root}. Add one.")
         _reject_unread_settings(directory)
+
         prefix = directory.relative_to(data_dir).as_posix().removeprefix("secret").strip("/.")
         cases = [
             case
@@ -45,6 +46,7 @@ def read_plain(root: Path) -> ProblemPackage:
             | {"name": f"{prefix}/{case['name']}".lstrip("/")}
             for case in find_cases(directory, allow_missing_expected=bool(checker or interactor))
         ]
+
         # Do not descend from the top directory, whose subdirectories may hold other things, such as
         # example submissions.
         children = [] if directory == data_dir else filter(Path.is_dir, list_directory(directory))
@@ -61,6 +63,7 @@ def read_plain(root: Path) -> ProblemPackage:
             f"{hidden_dir} has no tests. Name them 1.in and 1.ans, and so on, or put pytest or JUnit "
             "tests into a directory unit_tests."
         )
+
     examples = find_examples(root, packaged=False)
     notes = list[str]()
     statement = read_statement(root, {})
@@ -72,6 +75,7 @@ def read_plain(root: Path) -> ProblemPackage:
         "interactor": interactor and _load_program(interactor),
         **load_included_code(root, examples, notes),
     }
+
     outputs = [
         ExampleOutput(case=case, output=case["expected"])
         for case in (*samples, *hidden)

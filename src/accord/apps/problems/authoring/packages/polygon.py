@@ -56,16 +56,19 @@ def read_polygon(root: Path) -> ProblemPackage:
         raise ValueError(
             f"{root / 'problem.xml'} has no testset. Download the package from Polygon."
         )
+
     options = _settings(root, judging)
     for key, default in (("run-count", "1"), ("treat-points-from-checker-as-percent", "false")):
         if options.text(key, default) != default:
             raise options.error(key, f"must be {default}: Accord supports nothing else")
+
     limits = PackageSettings({child.tag: child.text for child in testset}, options.location)
     examples = list(_find_solutions(root, document))
     names = {name.get("language"): name.get("value") for name in document.findall("names/name")}
     statement = read_statement(
         root, {"name": names.get("english") or next(iter(names.values()), "")}
     )
+
     checking = _checking_fields(root, document, options)
     cases = list(_load_cases(root, testset, options, needs_answers="interactor" not in checking))
     problem = {
@@ -79,6 +82,7 @@ def read_polygon(root: Path) -> ProblemPackage:
         "include": _load_included_code(root, document, examples),
         **checking,
     }
+
     notes = [f"The testset {e.get('name')} has no effect." for e in testsets if e is not testset]
     notes += statement.notes
     timing = Timing(multiplier=1, safety_margin=1)
@@ -207,10 +211,12 @@ def _build_groups(
     """
     if not tests:
         raise ValueError(f"{root / 'problem.xml'} has no tests. Add some in Polygon.")
+
     declared = {group.get("name", ""): group for group in testset.findall("groups/group")}
     is_scoring = any(test.number("points") for test, _ in tests) or any(
         _settings(root, group).number("points") for group in declared.values()
     )
+
     cases_by_group: dict[str, list[dict[str, Any]]] = {}
     for test, case in tests:
         if is_scoring:
@@ -218,6 +224,7 @@ def _build_groups(
             cases_by_group.setdefault(test.text("group"), []).append(case)
         elif not (show_samples and test.text("sample") == "true"):
             cases_by_group.setdefault("", []).append(case)
+
     samples = [case for test, case in tests if show_samples and test.text("sample") == "true"]
     groups: list[dict[str, Any]] = [
         {"name": _ROOT_GROUP} | ({} if is_scoring else {"points": 1, "stop_at_failure": True})
@@ -226,6 +233,7 @@ def _build_groups(
         groups.append(
             {"name": "sample", "parent": _ROOT_GROUP, "sample": True, "points": 0, "cases": samples}
         )
+
     dependencies = {
         name: [
             required
@@ -236,6 +244,7 @@ def _build_groups(
         ]
         for name in cases_by_group
     }
+
     for name in _dependencies_first(root, dependencies):
         cases = cases_by_group[name]
         rules = _settings(root, declared.get(name, ET.Element("group")))

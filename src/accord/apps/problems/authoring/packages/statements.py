@@ -67,14 +67,17 @@ def read_statement(root: Path, meta: Mapping[str, Any]) -> Statement:
     language = min(readable or sources or ["en"], key=lambda code: (code[:2] != "en", code))
     paths = sources.get(language, {})
     source = next((paths[s] for s in (".md", ".tex", ".json", ".pdf") if s in paths), None)
+
     reader = _Reader(root, source.parent if source else root)
     if others := sorted(sources.keys() - {language}):
         reader.warn(f"Only the statement in {language} is shown, not {', '.join(others)}.")
+
     names = meta.get("name") or ""
     title = str(names.get(language, "") if isinstance(names, Mapping) else names)
     title, text = reader.read(source, title) if source else (title, "")
     for path in sorted(root.glob("data/sample/*.interaction")):
         text = f"{text.strip()}\n\n{_fence(_read_text(path))}"
+
     attachments = {
         path.relative_to(root / "attachments").as_posix(): path
         for path in sorted((root / "attachments").rglob("*"))
@@ -82,6 +85,7 @@ def read_statement(root: Path, meta: Mapping[str, Any]) -> Statement:
     }
     if pdf := paths.get(".pdf"):
         attachments[pdf.name] = pdf
+
     fields = {
         "title": title,
         "statement": text.strip() + "\n" if text.strip() else "",
@@ -110,6 +114,7 @@ def _find_sources(root: Path) -> dict[str, dict[str, Path]]:
             for path in sorted(root.glob(pattern))
             if path.suffix != ".pdf" or path.stem in ("problem", "statement")
         ]
+
     sources: dict[str, dict[str, Path]] = {}
     for language, path in found:
         if path.is_file():
@@ -161,6 +166,7 @@ class _Reader:
         own_title = name[1] if name else ""
         if plain_name:
             own_title = plain_name[1].strip()
+
         try:
             if not (title or plain_name) and re.search(r"[\\${~]|--", own_title):
                 own_title = converter.to_text(own_title)
@@ -173,6 +179,7 @@ class _Reader:
             )
         except (ValueError, RecursionError) as error:
             self.warn(f"The statement is shown as LaTeX source, because {error}.")
+
         # Comments may hold hints that solvers must not see.
         return title or own_title, _fence(re.sub(r"(\\.)|%.*", r"\1", text))
 

@@ -44,18 +44,21 @@ def read_unit_tests(root: Path) -> ProblemPackage:
     examples = find_examples(root, packaged=False)
     settings = PackageSettings.load(root / "accord.yaml").section(DIRECTORY_NAME)
     settings.reject_unknown(_KEYS)
+
     files = {n: p for n, p in list_files(directory).items() if "__pycache__" not in Path(n).parts}
     if not files:
         raise ValueError(f"{directory} is empty. Put the tests into it.")
     for name in _OTHER_TEST_ENTRIES:
         if (root / name).exists():
             raise ValueError(f"{root / name} has no effect beside {directory}. Move or remove it.")
+
     reference = next((e for e in examples if e.name.startswith("accepted/")), None)
     if reference is None:
         raise ValueError(
             f"{root / 'submissions' / 'accepted'} needs a reference solution. The tests that it passes "
             "are those that submissions must pass."
         )
+
     language = _detect_language(reference)
     framework = _choose_framework(settings, language)
     points = settings.section("points")
@@ -69,6 +72,7 @@ def read_unit_tests(root: Path) -> ProblemPackage:
         reference=reference.name,
         isolate=read_isolate(settings),
     )
+
     if tests.isolate and framework != "pytest":
         raise settings.error("isolate", "is possible only with pytest. Remove it")
     if not _REPORT_PATTERN.fullmatch(tests.report):
@@ -77,6 +81,7 @@ def read_unit_tests(root: Path) -> ProblemPackage:
         raise ValueError(f"{files['main.py']} has the name of the submission. Rename it.")
     if framework == "junit" and not any(name.endswith(".jar") for name in files):
         raise ValueError(f"Put junit-platform-console-standalone.jar into {directory}.")
+
     statement = read_statement(root, {})
     problem = {
         **statement.fields,

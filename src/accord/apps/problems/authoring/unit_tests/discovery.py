@@ -67,6 +67,7 @@ def add_unit_tests(
     """
     if tests.framework == "pytest":
         return _add_pytest_tests(problem, tests, verifier_for)
+
     ((language, code),) = problem["include"].items()
     problem = dict(problem)
     if tests.framework == "junit":
@@ -78,8 +79,10 @@ def add_unit_tests(
     else:
         command = tests.command
         report = tests.report
+
     listing_command = f"(\n{command}\n) >&2; cat {report}"
     stdout, summary = _run_listing(problem, listing_command, tests, verifier_for)
+
     # A command of the teacher's may run the hidden tests too, so its output is not shown.
     output = "" if tests.framework else " >/dev/null 2>&1"
     return problem | {
@@ -110,17 +113,20 @@ def _add_pytest_tests(
         _PYTEST_DRIVER: driver,
         "accord-modules.json": json.dumps(tests.modules),
     }
+
     command = f"python3 {_PYTEST_DRIVER}"
     # Copy the reference solution to the module name that the tests import.
     if len(tests.modules) == 1 and tests.reference.endswith(".py"):
         copy = ["cp", "-n", Path(tests.reference).name, f"{tests.modules[0]}.py"]
         command = f"{shlex.join(copy)} 2>/dev/null; {command}"
+
     included = {**problem, "include": {"python": _with_files(code, listing_files)}}
     stdout, summary = _run_listing(included, command, tests, verifier_for)
     try:
         listing = msgspec.json.decode(stdout, type=_PytestListing)
     except msgspec.DecodeError:  # the summary says why
         listing = _PytestListing()
+
     reported = [JunitTest("", *test) for test in listing.tests]
     helpers = {HELPERS_PATH: listing.helpers} if listing.helpers else {}
     return {
