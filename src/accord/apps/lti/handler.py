@@ -102,6 +102,7 @@ class LtiHandler(LtiCalls):
             claims = self._verifiers[platform].verify(
                 id_token, platform.keys_url, derive_nonce(state)
             )
+
         launch = _parse_launch(claims, platform)
         access = read_access(launch.roles)
         self.instructors.record_launch(
@@ -109,10 +110,12 @@ class LtiHandler(LtiCalls):
             connection_id_of(platform, launch),
             is_instructor=access == TEACHER,
         )
+
         if launch.message_type == _DEEP_LINKING:
             if access != TEACHER:
                 raise Forbidden("Only the instructors of this course can link an assignment.")
             return self._offer_choices(platform, launch)
+
         if access is None:
             raise Forbidden("Only the instructors and students of this course can open Accord.")
         if not login_hash:
@@ -120,6 +123,7 @@ class LtiHandler(LtiCalls):
                 "This launch has expired, or your browser kept no cookie for it. Open the link in your LMS "
                 "again, in a new window."
             )
+
         admit = self._admit_student if access == STUDENT else self._admit_teacher
         result = admit(platform, launch)
         self._identities.start_login(launch.person(platform), access, login_hash)
@@ -167,11 +171,13 @@ class LtiHandler(LtiCalls):
                 notice="This course is not connected to Accord yet. Create a course and an assignment here. "
                 "Then select it as the content of an activity in your LMS.",
             )
+
         user = self._identities.ensure_user(launch.person(platform))
         self._record_instructor(connection, launch.sub)
         assignment = self._find_assignment(course.name, launch.assignment)
         if assignment:
             self._connections.update(connection.id, lambda old: apply_launch(old, launch))
+
         if user not in (*course.teachers, *course.assistants):
             notice = f"You are not on the staff of {course.title}. Ask one of its teachers to add {user}."
             return LaunchResult(path="/", notice=notice)
@@ -199,6 +205,7 @@ class LtiHandler(LtiCalls):
     def _offer_choices(self, platform: PlatformSettings, request: Launch) -> LaunchResult:
         if not is_secure_url(str((request.deep_linking or {}).get("deep_link_return_url"))):
             raise refusal("its return URL does not use HTTPS")
+
         user = self._identities.ensure_user(request.person(platform))
         directory = self._courses
         courses = directory.list_taught_courses(user)
@@ -208,9 +215,11 @@ class LtiHandler(LtiCalls):
                 raise Forbidden(
                     f"This course is connected to {connection.course}. Ask one of its teachers to add {user}."
                 )
+
         _, ticket = self._ids.new_token()
         pending = encode(_PendingChoice(platform.client_id, user, request))
         self.tickets.add(ticket, _TICKET_TTL_SECONDS, pending)
+
         choices = (
             Choice(course=course.name, course_title=course.title, assignment=a.name, title=a.title)
             for course in courses
@@ -226,11 +235,13 @@ class LtiHandler(LtiCalls):
             raise Forbidden("This selection has expired. Start it again in your LMS.")
         pending = _read_pending_choice(stored)
         request = pending.request
+
         summary = self._courses.find_course(course)
         is_teacher = summary is not None and pending.user in summary.teachers
         chosen = self._find_assignment(course, assignment) if is_teacher else None
         if summary is None or chosen is None:
             raise Forbidden("You teach no such assignment. Start the selection again in your LMS.")
+
         platform = self._platforms.get(request.iss, pending.client_id)
         new = Connection(
             id=connection_id_of(platform, request),
@@ -239,6 +250,7 @@ class LtiHandler(LtiCalls):
             course=course,
             course_created=summary.created,
         )
+
         # When a link is edited, the launch still names the old assignment, so ignore that
         # parameter.
         services = replace(request, custom=None)
@@ -247,12 +259,14 @@ class LtiHandler(LtiCalls):
             raise Forbidden(
                 f"This course is connected to {connection.course}. Disconnect it first."
             )
+
         self._connections.update(connection.id, lambda old: apply_launch(old, services))
         self._connections.set_fields(
             connection.id,
             sync_due=0.0,
             awaits_column_until=self._store.now() + _LINK_TIMEOUT_SECONDS,
         )
+
         return DeepLinkResponse(
             return_url=(request.deep_linking or {})["deep_link_return_url"],
             jwt=self._platforms.sign_deep_link(platform, request, chosen, launch_url),
@@ -283,6 +297,7 @@ class LtiHandler(LtiCalls):
             "Grades are not being sent, and will be retried.": connection.passback_error,
             "The class list or the grade columns could not be read.": connection.sync_error,
         }
+
         columns = sorted(connection.columns, key=lambda key: connection.columns[key].assignment)
         return ConnectionStatus(
             id=connection.id,

@@ -58,9 +58,11 @@ def login() -> str | BaseResponse:
     platform = _find_platform(given.get("iss", ""), given.get("client_id"))
     if not given.get("login_hint"):
         raise Invalid("The LMS sent no login_hint. Open Accord through a link in your course.")
+
     is_selection = given.get("target_link_uri", "").partition("?")[0] == public_url("choose")
     if request.headers.get("Sec-Fetch-Dest") in ("iframe", "frame") and not is_selection:
         return _render("lti_open.html", url=f"{url_for('.login')}?{urlencode(given)}")
+
     _, secret = current_services().ids.new_token()
     state = hash_token(secret)
     query = {
@@ -73,6 +75,7 @@ def login() -> str | BaseResponse:
         "state": state,
         "nonce": derive_nonce(state),
     } | {name: given[name] for name in ("login_hint", "lti_message_hint") if name in given}
+
     separator = "&" if urlsplit(platform.auth_url).query else "?"
     response = redirect(platform.auth_url + separator + urlencode(query), 303)
     if not is_selection:

@@ -56,16 +56,19 @@ class ReadBackGrades:
         previous = {
             key: self._connections.get_readback(connection, key) for key in connection.columns
         }
+
         deadline = self._store.now() + _TURN_SECONDS
         for key in sorted(previous, key=lambda key: previous[key].time):
             now = self._store.now()
             if now > deadline:
                 return
+
             column = connection.columns[key]
             deliveries = self._connections.read_deliveries(connection, key).values()
             has_sent = any(d.is_sent and d.attempted > previous[key].time for d in deliveries)
             if not has_sent and now < previous[key].time + READBACK_INTERVAL_SECONDS:
                 continue
+
             try:
                 with self._platforms.connect(connection, self._tokens) as services:
                     results = services.list_results(column.url)
@@ -103,12 +106,14 @@ def describe_column(
     confirmed = 0
     differences = []
     failures = []
+
     for subject, user in students.items():
         delivery = deliveries.get(subject)
         if delivery and delivery.error:
             failures.append(GradeFailure(user=user, error=delivery.error))
         elif delivery and (not delivery.is_sent or delivery.attempted > readback.time):
             continue  # the LMS was read before it got this grade
+
         if readback.results is None:
             continue
         grade = delivery.grade if delivery else None
@@ -125,6 +130,7 @@ def describe_column(
             )
         elif delivery and delivery.is_sent:
             confirmed += 1
+
     current = [delivery for subject, delivery in deliveries.items() if subject in students]
     sent = sum(delivery.is_sent for delivery in current)
     return PassbackStatus(

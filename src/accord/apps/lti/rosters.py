@@ -105,10 +105,12 @@ class SyncRosters:
         ]
         if len(people) > MAX_STUDENTS:
             raise Invalid(f"A course can have {MAX_STUDENTS:,} students. Split it in the LMS.")
+
         ungraded = _find_ungraded(connection, services, people)
         people = [person for person in people if person not in ungraded]
         names = sorted(person.name[:100] or person.subject for person in ungraded)
         self._connections.set_fields(connection.id, ungraded=tuple(names[:_MAX_UNGRADED_SHOWN]))
+
         # Those who must first confirm their email address are enrolled when they open Accord from the
         # LMS.
         people = [
@@ -122,11 +124,13 @@ class SyncRosters:
             for person in people
         }
         self._courses.add_students(connection.course, {students[p.subject]: p.name for p in people})
+
         if departed := {*connection.students.values()} - {*students.values()}:
             for other in self._connections.scan():  # a student may have moved to another section
                 if other.course == connection.course and other.id != connection.id:
                     departed -= {*other.students.values()}
             self._courses.remove_students(connection.course, departed)
+
         self._connections.update(connection.id, partial(merge_students, connection, students))
         self._connections.set_fields(connection.id, are_students_graded=bool(connection.columns))
 
