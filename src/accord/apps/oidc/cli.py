@@ -45,19 +45,23 @@ def login(
     _, secret = SystemIds().new_token()
     with connect(url, secret) as client:
         server = client.url
+
     with closing(Transport(server, secret, _REQUEST_TIMEOUT_SECONDS)) as transport:
         _fetch_token(transport)  # fails at once on a server without single sign-on
         link_part, code = split_token_hash(hash_token(secret))
         link = f"{server}/tokens/approve/{link_part}"
         print(f"Open {link}\nand type the code {code}", flush=True)
+
         has_display = sys.platform != "linux" or {"DISPLAY", "WAYLAND_DISPLAY"} & {*os.environ}
         if browser and has_display:  # a text browser would hide the code
             call_in_thread(lambda: webbrowser.open(link))
         token = _wait_for_approval(transport)
+
     saved = read_saved_tokens()
     _save_tokens(saved | {server: secret})
     if server in saved:
         _revoke(server, saved[server])
+
     print(escape_unprintable(f"Signed in as {token['user']}, until {token['expires'][:10]}."))
     if not _is_default_server(server):
         print(f"To use this server by default: accord config set url {server}")

@@ -94,10 +94,12 @@ class SignInHandler(SignInCalls):
                 ) from error
             except (OSError, ValueError, TypeError, OverflowError) as error:
                 raise Unavailable("The provider returned an error. Try again later.") from error
+
         id_token = str(tokens.get("id_token", ""))
         claims = self._verifier.verify(id_token, provider.jwks_uri, derive("nonce", secret))
         if not provider.userinfo_endpoint:
             return claims
+
         info = fetch_json(provider.userinfo_endpoint, str(tokens.get("access_token", "")))
         if info.get("sub") != claims["sub"]:
             raise refusal("the provider describes another user")

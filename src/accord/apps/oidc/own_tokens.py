@@ -51,12 +51,14 @@ class OwnTokenHandler(OwnTokenCalls):
             raise Invalid(
                 f"A name has at most {MAX_NOTE_CHARS} printable characters.", field="note"
             )
+
         if any(token.hash == token_hash for token in self.valid_tokens(login.user)):
             return
         if self._store.token_by_hash(parse_digest(token_hash)) or self._accounts.authenticate(
             token_hash
         ):
             raise Invalid("This request has been used before. Run 'accord user login' again.")
+
         self._accounts.replace_token(
             Token(
                 id=self._claim_id(login.user),
