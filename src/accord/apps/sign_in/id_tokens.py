@@ -102,6 +102,7 @@ class IdTokenVerifier:
             raise refusal(f"{error.error} {error.description or ''}"[:200].strip()) from error
         except (ValueError, TypeError, OverflowError, RecursionError) as error:
             raise refusal("it is malformed") from error
+
         if claims["iss"] != self._issuer or not claims["sub"]:
             raise refusal("it names no user of this issuer")
         if claims["iat"] < now - MAX_TOKEN_AGE_SECONDS:

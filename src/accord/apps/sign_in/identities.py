@@ -87,10 +87,12 @@ class Identities:
         user = self.ensure_user(person)
         now = self._store.now()
         self._addresses.record_sign_in(person, user)
+
         token_id = _login_token_id(person, access)
         token = self._store.token_by_id(token_id)
         if token is None:
             self._revoke_course_tokens(user)
+
         if token is not None and token.is_valid(now):
             self._accounts.put_token(
                 msgspec.structs.replace(token, expires=now + LOGIN_TTL_SECONDS)
@@ -108,6 +110,7 @@ class Identities:
                 note=f"signed in through {person.issuer}",
             )
             self._accounts.replace_token(token)
+
         self._accounts.start_login(token.hash, login_hash)
         return user
 
