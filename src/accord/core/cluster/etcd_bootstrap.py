@@ -138,14 +138,17 @@ def decide_by_discovery(
     for response in responses.values():
         if isinstance(response, EtcdCluster):
             return _decide_for_forming_cluster(me, response)
+
     if 1 + len(responses) < initial_size:
         return Wait(reason=f"{1 + len(responses)} of {initial_size} initial judicators are up")
     silent = [other for other, response in responses.items() if response is None]
     if silent:
         return Wait(reason=f"no response from {', '.join(silent)}, where there may be a cluster")
+
     order = sort_addresses([address, *responses])
     if order[0] != address:
         return Wait(reason=f"{order[0]} has the lowest address and bootstraps the cluster")
+
     candidates = {
         a: response.initial_member
         for a, response in responses.items()

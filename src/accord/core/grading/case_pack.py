@@ -225,18 +225,21 @@ def expand_spec(spec: Spec, tests: TestSet) -> Spec:
     if spec.problem:
         spec = replace(spec, check=(), expected=None, interactor=None)
         spec = replace(spec, total_timeout=None, max_timeouts=None, max_initial_timeouts=None)
+
     if spec.case_pack and (included := tests.include.get(spec.language or "")):
         included = replace(included, files={**tests.files, **included.files})
         spec = include_code(spec, included, spec.case_pack.source_name)
     elif tests.files:
         source = spec.source or Source()
         spec = replace(spec, source=replace(source, files={**source.files, **tests.files}))
+
     expected = tests.expected or spec.expected
     if expected is None and any(case.expected for case in tests.cases):
         expected = ExpectedLines()
     interactor = tests.interactor or spec.interactor
     if interactor is None and any(case.test for case in tests.cases):
         interactor = DEFAULT_TESTER
+
     return replace(
         spec,
         outputs=(tests.expected.file,) if tests.expected and tests.expected.file else spec.outputs,

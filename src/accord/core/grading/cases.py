@@ -96,6 +96,7 @@ def find_identical_cases(spec: Spec) -> list[list[int]]:
     needs_points = any(
         getattr(p, "protocol", "") == "testlib" for p in (spec.expected, spec.interactor)
     )
+
     by_key: dict[object, list[int]] = {}
     identical = []
     for index, case in enumerate(spec.cases):
@@ -245,11 +246,13 @@ def combine_case_results(
     """
     failures = (case.verdict for case in cases if case.verdict is not Verdict.OK)
     verdict = verdict or next(failures, Verdict.OK)
+
     deciding = deciding_case_index(cases, verdict)
     # A test case may expect another exit code than 0, but the task as a whole has then succeeded.
     deciding_step = StepResult(exit_code=0)
     if deciding is not None and verdict is not Verdict.OK:
         deciding_step = steps[deciding]
+
     execute = StepResult(
         exit_code=deciding_step.exit_code,
         signal=deciding_step.signal,

@@ -308,12 +308,14 @@ def _parse_kattis(check: Check, exit_code: int | None, output: CheckerOutput) ->
         return CheckResult(failure_verdict(check), Feedback(check=check.type, message=message))
     if exit_code != _KATTIS_ACCEPTED:
         return False
+
     files = output.feedback_files
     if _SCORE_PATH in files and _MULTIPLIER_PATH in files:
         return False
     score_file = files.get(_SCORE_PATH, files.get(_MULTIPLIER_PATH))
     if score_file is None or not check.checks_correctness:
         return True
+
     number = _float_or_nan(score_file.decode("ascii", "replace"))
     points = number if _SCORE_PATH in files else None
     if not math.isfinite(number) or (points is None and not 0 <= number <= 1):
@@ -322,6 +324,7 @@ def _parse_kattis(check: Check, exit_code: int | None, output: CheckerOutput) ->
             "score.txt must hold a number, and score_multiplier.txt one from 0 to 1.",
             field=check.field,
         )
+
     awarded = number if points is None else _fraction(points, check.points)
     share = min(max(awarded, 0.0), 1.0)
     feedback = _partial_feedback(check, share, message) if share < 1 else None

@@ -268,6 +268,7 @@ def parse_checker_output(
             "schema, or make the output smaller.",
             field="check",
         )
+
     try:
         report: dict[str, Any] = msgspec.json.decode(stdout, type=dict[str, Any])
         if not report:

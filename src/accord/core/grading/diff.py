@@ -280,6 +280,7 @@ def _diff_json(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> D
         raise ValueError("The expected output is not one JSON value.")
     if actual_value is compare.NOT_JSON:
         return make_feedback("The output is not one JSON value", actual=excerpt(actual))
+
     stack = [("$", expected_value, actual_value)]
     while stack:  # iterative, because untrusted JSON may be nested deeply
         path, left, right = stack.pop()
@@ -291,6 +292,8 @@ def _diff_json(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> D
             return make_feedback(
                 f"The value at {location} differs", location, quoted=False, **values
             )
+
+        # Reversed, so that the first child is popped first.
         stack += [
             (f"{path}{segment}", *pair)
             for segment, pair in zip(_path_segments(left), children)  # noqa: B905  # strict= needs Python 3.10

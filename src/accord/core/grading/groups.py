@@ -249,6 +249,7 @@ class Scorer:
         if not self._passed_groups.issuperset(group.require_pass):
             self._failures += 1
             return self._record(node, PartResult(Verdict.WRONG_ANSWER, 0.0))
+
         grades: list[PartResult] = []
         parts: tuple[int | _Node, ...] = (*node.indexes, *node.children)
         for part in parts:
@@ -261,9 +262,11 @@ class Scorer:
                 group.stop_at_failure and grades[-1].verdict is not Verdict.OK
             ):
                 break
+
         self.position = node.end
         if self._failures == earlier_failures:
             self._passed_groups.add(group.name)
+
         if group.aggregator_args is None or not grades:
             grade = _aggregate(group, grades)
         else:

@@ -272,6 +272,7 @@ def _keep_score(result: Result, access: CaseAccess) -> Result:
     """
     if result.execute is None:  # it did not compile
         return _show_result(result, verdict=result.verdict)
+
     samples = tuple(case for case in _index_cases(result) if _is_sample(case, access))
     unsupported = _hidden_feedback(result.test_isolation)
     if result.verdict is Verdict.OK:
@@ -280,6 +281,7 @@ def _keep_score(result: Result, access: CaseAccess) -> Result:
         feedback = unsupported or _SCORE_ONLY_FEEDBACK
         hidden_failure = CaseResult(verdict=Verdict.WRONG_ANSWER, feedback=feedback)
         deciding = next((c for c in samples if c.verdict is not Verdict.OK), hidden_failure)
+
     step = _show(
         result.execute,
         exit_code=deciding.exit_code,

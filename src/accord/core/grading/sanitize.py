@@ -75,6 +75,7 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
     result = _limit_toolchain(result)
     if result.isolation not in (None, *ISOLATION_LEVELS):
         result = replace(result, isolation=None)
+
     runs = count_runs_by_limits(spec)
     run_count = sum(runs.values())
     compiled = None
@@ -83,12 +84,14 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
         compile_elapsed = math.inf if result.compile.cached else elapsed
         limits = {spec.compile.limits: 1}
         compiled = _truncate_exception(_clamp_times(result.compile, limits, cores, compile_elapsed))
+
     # Test cases run in parallel, but their times add up.
     concurrency = min(run_count, max(1, cores))
     cores_per_run = (cores + concurrency - 1) // concurrency  # rounded up
     executed = _truncate_exception(
         _clamp_times(result.execute, runs, cores_per_run, elapsed * concurrency)
     )
+
     feedback = sanitize_feedback(result.feedback, result.verdict)
     test_isolation = sanitize_test_isolation(result.test_isolation)
     output_files = _requested_files(result.output_files, spec)
@@ -99,8 +102,10 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
         for position, score in result.group_points.items()
         if pack and 0 <= position < MAX_GROUPS
     }
+
     spilled = _sanitize_spilled_cases(result.spilled_cases, run_count)
     cases = _limit_cases(result.encoded_cases, number_of_cases(spec) if executed else 0)
+
     unchanged = (
         points == result.points
         and group_points == result.group_points

@@ -67,12 +67,14 @@ def find_score_error(rule: ScoreRule, check: CheckResult) -> str:
             "The output validator gave a score in a pass-fail problem or group. Remove the score, or use "
             "type: scoring and a score_aggregation of sum or min."
         )
+
     if points is None:
         if rule.validator_score == "required":
             return "The output validator must write score.txt in an unbounded group."
         return ""
     if rule.max_points is None and rule.validator_score != "required":
         return ""
+
     limit = math.inf if rule.max_points is None else rule.max_points
     if 0 <= points <= limit + _TOLERANCE * max(1.0, limit):
         return ""

@@ -154,6 +154,7 @@ def check_batch(new_batch: NewBatch) -> None:
         "idle_timeout",
         "must be positive, and needs open: true",
     )
+
     inline_size = sum(
         len(format_value(value))
         for axis in new_batch.axes
@@ -172,6 +173,7 @@ def _check_metadata(submission: NewTask | NewBatch) -> None:
     ids.validate_name(submission.user, "user")
     check_constraints(submission, deep=False)
     _check_single_line("name", submission.name)
+
     for key, value in submission.labels.items():
         _require(
             _LABEL_KEY_PATTERN.fullmatch(key) is not None,
@@ -180,12 +182,14 @@ def _check_metadata(submission: NewTask | NewBatch) -> None:
             "a letter or digit",
         )
         _check_single_line(f"labels.{key}", value, _MAX_LABEL_CHARS)
+
     label_bytes = sum(len(k.encode()) + len(v.encode()) for k, v in submission.labels.items())
     _require(
         label_bytes <= _MAX_TOTAL_LABEL_BYTES,
         "labels",
         f"takes at most {format_size(_MAX_TOTAL_LABEL_BYTES)} in all",
     )
+
     if submission.key is not None:
         _check_single_line("key", submission.key, _MAX_IDEMPOTENCY_KEY_CHARS)
         _require(bool(submission.key), "key", "must not be empty. Leave it out instead")
@@ -197,10 +201,12 @@ def _check_metadata(submission: NewTask | NewBatch) -> None:
 def _check_spec(spec: Spec, caps: Limits) -> None:
     check_constraints(spec)
     check_runnable(spec, caps)
+
     for path in spec.outputs:
         check_path(path, "outputs")
     globs_fit = sum(map(len, spec.outputs)) <= _MAX_OUTPUT_GLOB_CHARS
     _require(globs_fit, "outputs", f"takes at most {_MAX_OUTPUT_GLOB_CHARS} characters in total")
+
     for name, value in spec.assimilate.options.items():
         _check_single_line("assimilate.options", name, _MAX_LABEL_CHARS)
         _check_single_line("assimilate.options", value, _MAX_OPTION_CHARS)
@@ -209,6 +215,7 @@ def _check_spec(spec: Spec, caps: Limits) -> None:
             check_path(dependency.directory, "after.directory")
     for tag in spec.requires.tags:
         ids.validate_name(tag, "requires.tags")
+
     _check_language_version(spec)
     check_image(spec)
     _check_public(spec)
@@ -216,17 +223,20 @@ def _check_spec(spec: Spec, caps: Limits) -> None:
     _check_warm_worker(spec)
     _check_replica_counts(spec.redundancy)
     _check_delay_bound(spec)
+
     check_function_tests(spec)
     _check_output_checks(spec)
     _check_expected(spec)
     for field_name, program in auxiliary_programs(spec).items():
         _check_checker(program, caps, f"{field_name}.")
+
     cases_fit = len(spec.cases) <= MAX_INLINE_CASES
     _require(cases_fit, "cases", f"takes at most {MAX_INLINE_CASES} here. Put more into a blob")
     check_cases(spec.cases, caps)
     has_cases = bool(spec.cases or spec.case_pack)
     for name in ("total_timeout", "max_timeouts", "max_initial_timeouts"):
         _require(has_cases or not getattr(spec, name), name, "needs cases. Use limits.wall")
+
     check_retry(spec.retry, caps)
     for field, item in contents_in(spec):
         _check_content(field, item)
@@ -321,6 +331,7 @@ def _check_step(step: Step, caps: Limits, field: str) -> None:
         raise Invalid(
             f"There is no command. Give a language, or {field}.command.", field=f"{field}.command"
         )
+
     variables = env_of(step)
     words = (*command, *step.args, *variables, *variables.values())
     # Run this cheap check before the checks of each word.
@@ -340,6 +351,7 @@ def _check_step(step: Step, caps: Limits, field: str) -> None:
             )
         size += sum(_argument_size(f"{field}.env.{n}", word) + 1 for n, word in variables.items())
         _check_command_size(size, field)
+
     if len(variables) > _MAX_SECRETS_PER_STEP:
         secrets_fit = len(secrets_of(step)) <= _MAX_SECRETS_PER_STEP
         _require(secrets_fit, f"{field}.env", f"takes at most {_MAX_SECRETS_PER_STEP} secrets")
@@ -399,6 +411,7 @@ def _check_public(spec: Spec) -> None:
     """
     if not spec.public:
         return
+
     programs = (spec, *auxiliary_programs(spec).values())
     if any(secrets_of(program.compile, program.execute) for program in programs):
         raise Invalid(
@@ -406,12 +419,14 @@ def _check_public(spec: Spec) -> None:
             "or do not make it public.",
             field="public",
         )
+
     if spec.problem:
         raise Invalid(
             "A submission to a problem cannot be public, because volunteers would see the test "
             "cases. Do not make it public.",
             field="public",
         )
+
     redundancy = spec.redundancy
     if redundancy.min_quorum < 2 or redundancy.distinct != "owner":
         raise Invalid(
@@ -581,15 +596,18 @@ def _check_output_checks(spec: Spec) -> None:
         raise Invalid(
             "Only cases can have several passes. Put the input into cases.", field="cases"
         )
+
     for number, check in enumerate(checks_of(spec)):
         field = "expected" if check is spec.expected else f"check.{number}"
         if check.file:
             check_path(check.file, f"{field}.file")
             _check_in_outputs((check.file,), spec.outputs, f"{field}.file")
+
         for low, high in (("min", "max"), ("start", "end")):
             upper_value = getattr(check, high, None)
             if upper_value is not None and upper_value < getattr(check, low):
                 raise Invalid(f"{high} must not be less than {low}.", field=f"{field}.{high}")
+
         _check_schema_depth(getattr(check, "schema", None), f"{field}.schema")
         pattern = getattr(check, "pattern", None) or ""
         _argument_size(f"{field}.pattern", pattern)

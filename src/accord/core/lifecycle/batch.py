@@ -320,14 +320,17 @@ def next_step(batch: Batch, counters: BatchCounters, *, reduce_done: bool) -> Ba
         return BatchStep.PURGE
     if batch.done is not None:
         return BatchStep.NOTHING
+
     if batch.cancel_requested_at is not None:
         running = counters.open > 0 or (batch.reduce_task is not None and not reduce_done)
         return BatchStep.CANCEL if running else BatchStep.MARK_DONE
     if batch.retry_before is not None:
         return BatchStep.RETRY
+
     if batch.generated < batch.total:
         needs_more_tasks = counters.pending <= batch.cushion // 2
         return BatchStep.GENERATE if needs_more_tasks else BatchStep.NOTHING
+
     if batch.closed is None or counters.open:
         return BatchStep.NOTHING
     if batch.reduce is None:

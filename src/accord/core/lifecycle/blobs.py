@@ -186,11 +186,13 @@ def review(
         and user not in referrers
         and (end := holder.touched_at + _choose_grace(user, retention)) > now
     }
+
     with_access = {user for user, holder in record.holders.items() if holder.has_access} - {NO_USER}
     payers = with_access & {*referrers, *grace_ends}
     if referrers and with_access.isdisjoint(referrers):
         # Nobody else would pay, as for the test cases of a deleted problem that submissions still name.
         payers |= record.charges.keys()
+
     is_needed = bool(referrers or grace_ends)
     holders = {
         user: replace(
@@ -200,6 +202,7 @@ def review(
         )
         for user, holder in record.holders.items()
     }
+
     if referrers:
         grace_ends.pop(NO_USER, None)
     last_check = None if referrers else record.released_at + retention.delay

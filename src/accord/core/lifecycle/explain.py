@@ -378,6 +378,7 @@ def _explain_matching(task: Task, needs: RequirementClass, cluster: ClusterSnaps
             return f"There are only volunteers' executors, and the task is not public.{warning}"
     if not cluster.executors:
         return f"There is no executor. Start one.{_unsendable_warning(task, cluster)}"
+
     unmet = {
         executor.name: unmet_requirement(executor, needs, cluster.min_isolation)
         for executor in cluster.executors
@@ -388,9 +389,11 @@ def _explain_matching(task: Task, needs: RequirementClass, cluster: ClusterSnaps
         if needs.is_pinned:
             reason = explain_unschedulable(needs, cluster.executors, cluster.min_isolation)
         return f"{reason}{_unsendable_warning(task, cluster)}"
+
     matching = [executor for executor in capable if not violates_anti_affinity(executor, needs)]
     if not matching:
         return f"{_explain_anti_affinity(task, capable)}{_unsendable_warning(task, cluster)}"
+
     online = [executor for executor in matching if accepts_work(executor)]
     if not online:
         states = ", ".join(
@@ -402,6 +405,7 @@ def _explain_matching(task: Task, needs: RequirementClass, cluster: ClusterSnaps
             else ""
         )
         return f"The executors that can run it take no tasks now: {states}{more}."
+
     return (
         f"{_matching_count_note(len(online), cluster)} {_queue_position_note(cluster)}"
         f"{_restricted_executors_note(task, online)}"
@@ -656,6 +660,7 @@ def _describe_result(task: Task, result: Result, location: str) -> str:
     step_name = "compile step" if compile_only else "program"
     if step is None:
         return f"It ran{location}: {_humanize(result.verdict)}."
+
     termination = _describe_termination(step, step_name, task)
     timing = f"{location} after {format_rough_duration(step.wall_time)}"
     verdict = "" if result.verdict is Verdict.OK else f" ({_humanize(result.verdict)})"
@@ -663,6 +668,7 @@ def _describe_result(task: Task, result: Result, location: str) -> str:
         return _describe_problem_result(task, result)
     if result.cases:
         return _describe_case_results(task, result, location)
+
     cache_note = (
         " The compiled program came from the cache."
         if result.compile and result.compile.cached
@@ -681,6 +687,7 @@ def _describe_problem_result(task: Task, result: Result) -> str:
         return "It was graded. The autograder's report has the results that you may see."
     if score is None:
         return "The autograder gave no result, so it has no score."
+
     text = f"It got {format_points(score)} of {format_points(max_score)} points."
     failed_indexes = [n for n, case in enumerate(result.cases) if case.verdict is not Verdict.OK]
     if repeated := sum(case.runs > 1 for case in result.cases):
@@ -693,6 +700,7 @@ def _describe_problem_result(task: Task, result: Result) -> str:
         count = max(listed, result.test_isolation.unsupported)
         tests = pluralize(count, "test case") if listed else "some test cases"
         text += f" It is unsupported in {tests}, which cannot judge it in isolation."
+
     if not failed_indexes:
         return text
     verdict = result.cases[failed_indexes[0]].verdict
@@ -813,6 +821,7 @@ def _explain_failed(task: Task, cluster: ClusterSnapshot) -> str:
         note := _explain_abandoned_comparison(task, cluster)
     ):
         return note
+
     template, advice = _FAILURE_EXPLANATIONS[reason] if reason else ("", "")
     replicas = task.replicas
     dependency = failed_dependency(task)
@@ -828,6 +837,7 @@ def _explain_failed(task: Task, cluster: ClusterSnapshot) -> str:
         "deadline": format_rough_duration(task.spec.deadline or 0.0),
         "unsendable": format_rough_duration(cluster.policy.unsendable_after),
     }
+
     fault_note = f" {_last_fault_note(task)}" if count_failed_attempts(task.replicas) else ""
     return f"{template.format(**fields)}{fault_note} {advice}"
 

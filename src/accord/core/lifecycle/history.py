@@ -58,10 +58,12 @@ def time_breakdown(task: Task) -> TimeBreakdown:
     total = task.done_time - task.add_time if task.done_time is not None else None
     if not sent_times or replica is None or replica.sent_time is None:
         return TimeBreakdown(total=total)
+
     waiting = min(sent_times) - task.add_time
     earlier = replica.sent_time - min(sent_times)
     if result is None:
         return TimeBreakdown(pending=waiting, earlier_attempts=earlier, total=total)
+
     compile_step = result.compile
     execute_step = result.execute
     compiling = compile_step.wall_time if compile_step and not compile_step.cached else 0.0
@@ -89,6 +91,7 @@ def _replica_events(task: Task, replica: Replica) -> Iterator[HistoryEvent]:
         yield event(replica.not_before, "held", "It is sent at this time at the earliest.")
     else:
         yield event(replica.ready_time or task.add_time, "ready", "It was ready to be sent.")
+
     if replica.sent_time is not None:
         time_allowed = format_rough_duration(
             (replica.report_deadline or replica.sent_time) - replica.sent_time
@@ -98,6 +101,7 @@ def _replica_events(task: Task, replica: Replica) -> Iterator[HistoryEvent]:
         )
     if replica.killed_at is not None:
         yield event(replica.killed_at, "killed", "It was killed. Its sandbox was empty.")
+
     if replica.outcome is None or replica.over_time is None:
         return
     yield event(

@@ -280,10 +280,12 @@ def _on_reported(task: Task, event: Reported, now: float, policy: Policy) -> Tas
         return replica
     if replica.state is ReplicaState.OVER and (task.error_mask or task.canonical is not None):
         return "too late: the task no longer wants a result"
+
     over = _end_replica(replica, now, received_time=now)
     needs_points = task.spec.case_pack and not has_autograder(task.spec)
     if isinstance(event.end, Result) and needs_points and event.end.points is None:
         event = replace(event, end=_EXECUTOR_TOO_OLD)
+
     if isinstance(event.end, Result):
         elapsed = now - (replica.sent_time or now)
         result = sanitize_result(event.end, task.spec, event.cores, elapsed)
@@ -297,6 +299,7 @@ def _on_reported(task: Task, event: Reported, now: float, policy: Policy) -> Tas
             }
             over = replace(over, outcome=Outcome.RETRIED, **fields)
             return transitioner.replace_replicas(task, [over])
+
     if isinstance(event.end, Result) and duplicates_source(task, replica):
         message = f"{event.executor} has given a result of this task already."
         over = replace(over, outcome=Outcome.DIDNT_NEED, error_class=None, message=message)
@@ -383,12 +386,14 @@ def _on_lost(task: Task, event: Lost, now: float, policy: Policy) -> Task | str:
     run = task.comparison if _affects_comparison(event, task.comparison) else None
     if not lost_replicas and run is None:
         return "nothing of that registration is in progress"
+
     outcome = Outcome.DETACHED if event.detached else Outcome.NO_REPLY
     message = (
         f"Executor {event.executor} was restarted and lost it."
         if event.detached
         else f"Executor {event.executor} was lost."
     )
+
     if run is not None:
         task = replace(task, comparison=comparison.record_failure(run, message, now, policy))
     return transitioner.replace_replicas(

@@ -348,12 +348,14 @@ def summarize_for_staff(task: Task, phases: Mapping[int, Phase] | None = None) -
     replica = displayed_replica(task)
     result = replica.result if replica and task.canonical is not None else None
     step = measured_step(task, result)
+
     problem = task.spec.problem
     if problem and step and result and result.execute:
         step = redact_measurements(step)
     # A trial run on the visible test cases must not be indexed as a submission.
     if problem and problem.is_test_run:
         problem = None
+
     return TaskSummary(
         id=task.id,
         user=task.user,
@@ -645,8 +647,10 @@ def index_of(task: Task) -> TaskIndex:
         and task.comparison.executor
     ):
         held_by.add(task.comparison.executor)
+
     summary = summary_with_dead_letter(task)
     held_by |= dependency_holders(task, done=summary.status.done)
+
     return TaskIndex(
         ready=ready_queue_of(task),
         priority=_boosted_priority(task),

@@ -402,15 +402,18 @@ def create_replicas(task: Task, now: float, policy: Policy) -> Task:
     """
     if task.error_mask or task.canonical is not None or is_blocked(task):
         return task
+
     counts = tally(counted_replicas(task))
     replicas_left = task.spec.redundancy.max_total_replicas - counts.total
     needed = min(replica_shortfall(counts, task.target_replicas), replicas_left)
     if needed <= 0:
         return task
+
     attempt = failures.next_attempt(task, policy)
     returned = [r for r in task.replicas if was_handed_back(r)]
     returns = 1 + returned[-1].handbacks if returned else 0
     delay = max(attempt.delay, failures.delay_after_handbacks(returns, policy))
+
     first_number = 1 + max((r.number for r in task.replicas), default=-1)
     created = [
         Replica(
@@ -424,6 +427,7 @@ def create_replicas(task: Task, now: float, policy: Policy) -> Task:
         )
         for i in range(needed)
     ]
+
     kept = [r for r in task.replicas if not was_handed_back(r)]
     return replace(task, replicas=(*kept, *created))
 
@@ -792,11 +796,13 @@ def _liveness_violation(task: Task) -> str:
             return "it has a replica, yet waits for its dependencies"
     elif not unsent and not running and not (task.comparison and task.comparison.pending):
         return "an open task must have a replica that can still end it"
+
     if len(task.replicas) > 1 and _requires_distinct_executors(task):
         if len({r.executor for r in running}) < len(running):
             return "two replicas run on one executor"
         if any(duplicates_source(task, r) for r in task.replicas if r.outcome is Outcome.SUCCESS):
             return "two results are of one executor or owner"
+
     if task.transition_time > min(due_times(task)):
         return "it would be looked at too late"
     if task.done_time is None and task.transition_time >= NEVER:
@@ -820,6 +826,7 @@ def _transition_violation(before: Task, after: Task) -> str:
         return "a final status must not change"
     if before.canonical is not None and before.canonical != after.canonical:
         return "the canonical replica must not change"
+
     after_by_number = {r.number: r for r in after.replicas}
     newly_cancelled = bool(after.error_mask & ~before.error_mask & _CANCELLED)
     for replica in before.replicas:

@@ -277,6 +277,7 @@ def _on_no_consensus(
     mask = task.error_mask
     target = task.target_replicas
     next_time = task.transition_time
+
     if deferred:
         next_time = min(next_time, now + REVALIDATE_DELAY_SECONDS)
     if result_count > task.spec.redundancy.max_success_replicas:
@@ -285,6 +286,7 @@ def _on_no_consensus(
     if result_count >= target:
         target = result_count + 1
         next_time = now
+
     undecided = [
         replace(r, validity=Validity.INCONCLUSIVE) for r in readable if r.validity is Validity.INIT
     ]
@@ -311,20 +313,24 @@ def _validate_late_results(task: Task, comparison: Comparison, now: float, polic
     canonical = task.replica(task.canonical if task.canonical is not None else -1)
     if canonical is None:
         return task
+
     late = [r for r in viable_replicas(task) if r.validity in _UNDECIDED_VALIDITIES]
     if transitioner.canonical_files_deleted(task):  # nothing is left to compare with (rule Q7)
         return _finish_late_validation(
             task, [replace(r, validity=Validity.TOO_LATE) for r in late], now
         )
+
     canonical_readability = comparison.readability(canonical)
     final = task.comparison is not None and is_abandoned(task.comparison, policy)
     final = final or canonical_readability is Readability.UNREADABLE
     validated: list[Replica] = []
+
     for replica in late:
         readability = comparison.readability(replica)
         is_readable = readability is Readability.READABLE
         if (canonical_readability if is_readable else readability) is Readability.RETRY_LATER:
             return _defer_validation(replace_replicas(task, validated), now)
+
         agrees = is_readable and _replicas_agree(canonical, replica, comparison)
         if canonical_readability is Readability.UNREADABLE:
             agrees = agrees or None

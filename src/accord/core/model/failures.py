@@ -344,6 +344,7 @@ def classify_result(result: Result, *, network: bool) -> FailureKind | None:
         return next(kind for kind in FAILURE_KINDS if kind.failure_class is verdict)
     if verdict is Verdict.COMPILE_ERROR:
         return _find_kind(FailureSource.EXIT_CODE, "compile")
+
     step = result.execute or result.compile or StepResult()
     if step.limit is not None and (failure := _find_kind(FailureSource.LIMIT, step.limit)):
         return failure
@@ -354,6 +355,7 @@ def classify_result(result: Result, *, network: bool) -> FailureKind | None:
             if failure.failure_class is ErrorClass.NETWORK_FAIL and not network
             else failure
         )
+
     if step.signal is not None:
         return _find_kind(FailureSource.SIGNAL, str(step.signal)) or _find_kind(
             FailureSource.SIGNAL, "any"

@@ -92,12 +92,14 @@ def parse_image(
             raise _bad_image(
                 f"has a layer of type {layer.media_type[:100]!r}. Use tar, with or without gzip"
             )
+
     config = _decode(read_blob(resolve(parsed.config)), _Config, "configuration")
     if config.os != "linux" or config.architecture not in IMAGE_ARCHITECTURES.values():
         raise _bad_image(
             f"is for {config.os[:20]}/{config.architecture[:20]}. Build it for linux/amd64 or "
             "linux/arm64"
         )
+
     runtime = config.config or _RuntimeConfig()
     command = ImageCommand(
         entrypoint=runtime.entrypoint or (),

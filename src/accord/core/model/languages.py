@@ -237,16 +237,19 @@ def _convert_preset(fields: object, origin: str) -> Preset:
     except msgspec.ValidationError as error:
         reason = str(error).replace("`$.", "`").replace(" - at ", " at ")
         raise Invalid(f"{origin}: {reason}. Correct the definition.") from error
+
     if not preset.sample.strip():
         raise _bad_field(origin, "sample", "is missing. Add a program that tests the toolchain")
     if not preset.file.endswith(preset.suffixes):
         raise _bad_field(origin, "suffixes", f"lacks the suffix of {preset.file}. Add it")
     if preset.compile_all and not preset.compile:
         raise _bad_field(origin, "compile_all", "needs `compile` for a single file. Add that")
+
     if preset.install.conda and preset.install.debian:
         raise _bad_field(origin, "install.debian", "excludes `install.conda`. Remove one of them")
     if preset.install.default_version and not preset.install.conda:
         raise _bad_field(origin, "install.default_version", "needs `install.conda`. Remove it")
+
     for api in ("judge0", "piston", "sandboxfusion"):
         entry = getattr(preset, api)
         for field in ("compile", "file", "suffix"):

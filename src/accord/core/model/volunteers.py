@@ -99,6 +99,7 @@ def confirmed_part(task: Task, replica: Replica, *, keep_streams: bool = False) 
     """
     if not task.spec.public or (task.spec.redundancy.adaptive and not replica.volunteer):
         return replica
+
     others = [
         r
         for r in task.replicas
@@ -107,8 +108,10 @@ def confirmed_part(task: Task, replica: Replica, *, keep_streams: bool = False) 
     is_reported = replica.outcome in (Outcome.CLIENT_ERROR, Outcome.RETRIED)
     if replica.volunteer and is_reported and all(r.message != replica.message for r in others):
         replica = replace(replica, message=UNCONFIRMED_FAILURE_MESSAGE)
+
     if replica.result is None:
         return replica
+
     witnesses = [r.result for r in others if r.result]
     result = _confirmed_files(replica.result, witnesses)
     if replica.volunteer:
@@ -143,13 +146,16 @@ def _confirmed_text(
     feedback |= {case.feedback for w in witnesses for case in w.cases}
     cases = [c if c.feedback in feedback else replace(c, feedback=None) for c in result.cases]
     cases = [replace(c, test_isolation=_confirmed_isolation(c, witnesses)) for c in cases]
+
     executed = _confirmed_step(result.execute, [w.execute for w in witnesses if w.execute])
     if executed and result.execute and was_stdout_compared:
         executed = replace(executed, stdout=result.execute.stdout)
+
     spilled = result.spilled_cases
     case_files = {w.spilled_cases.file.digest for w in witnesses if w.spilled_cases}
     if spilled and spilled.file.digest not in case_files:
         spilled = replace(spilled, file=EMPTY_CONTENT)
+
     return replace(
         result,
         compile=_confirmed_step(result.compile, [w.compile for w in witnesses if w.compile]),

@@ -120,6 +120,7 @@ def aggregate_runs(runs: Sequence[RunInterval], now: float) -> tuple[RunAggregat
         ),
         20,
     )
+
     seconds: defaultdict[tuple[ExecutorName, int, RunCategory], float] = defaultdict(float)
     counts: defaultdict[tuple[ExecutorName, int, RunCategory], int] = defaultdict(int)
     for run in runs:
@@ -131,6 +132,7 @@ def aggregate_runs(runs: Sequence[RunInterval], now: float) -> tuple[RunAggregat
         for bucket in range(int(begin // bucket_seconds), last_bucket + 1):
             overlap = min(end, (bucket + 1) * bucket_seconds) - max(begin, bucket * bucket_seconds)
             seconds[run.executor, bucket, run.outcome] += utilization * overlap
+
     return tuple(
         RunAggregate(
             executor=name,

@@ -338,6 +338,7 @@ def _restriction_note(record: Reliability, policy: TrustPolicy, slots: int, now:
     if now < record.suspended_until:
         until = format_future_time(record.suspended_until, now)
         return f"no tasks of {class_} until {until}, because it gave a wrong result"
+
     if reputation.is_quarantined(record, policy, now):
         until = format_future_time(record.quarantined_until, now)
         return (
@@ -346,6 +347,7 @@ def _restriction_note(record: Reliability, policy: TrustPolicy, slots: int, now:
         )
     if reputation.is_probing(record, policy):
         return f"gets one task of {class_} as a test, after {record.failures} failures in a row"
+
     daily_limit = reputation.daily_limit(record, slots, policy)
     if reputation.started_today(record, now) >= daily_limit:
         until = format_future_time(

@@ -622,6 +622,7 @@ def _build_event(task: Task, replica: Replica, kind: ReputationEventKind) -> Rep
     if kind is ReputationEventKind.SUCCESS:  # hot path, and the other fields are not needed
         executor = replica.executor or ExecutorName("")
         return ReputationEvent(executor=executor, kind=kind, number=replica.number)
+
     ended_at = (
         replica.received_time
         if kind is not ReputationEventKind.TIMEOUT

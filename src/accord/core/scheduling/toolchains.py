@@ -109,6 +109,7 @@ class ToolchainChooser:
         toolchain = None
         if spec.language and not spec.has_own_toolchain:
             toolchain = self._choose(spec, spec.language, spec.requires.language_version, pins)
+
         fields_by_language = {
             language: f"{path}.language"
             for path, program in auxiliary_programs(spec).items()
@@ -118,6 +119,7 @@ class ToolchainChooser:
         checker_selectors = spec.case_pack.checker_selectors if spec.case_pack else {}
         if spec.case_pack:
             languages.update(spec.case_pack.checker_languages)
+
         checker_toolchains = {}
         for language in sorted(languages):
             try:
@@ -129,6 +131,7 @@ class ToolchainChooser:
             # executor runs the program.
             if chosen and chosen.is_installed:
                 checker_toolchains[language] = chosen
+
         if toolchain is None and not checker_toolchains:
             return spec
         return replace(spec, toolchain=toolchain, checker_toolchains=checker_toolchains)
