@@ -58,16 +58,19 @@ class JudicatorContext:
         self.clock = clock
         self.settings = settings
         self.policy = policy
+
         self.executors = ExecutorCache(store)
         self.submissions = SubmissionGate(lambda: self.pools.read_cached())
         self.pools: PoolRegistry = PoolRegistry(store, clock, self.submissions)
         self.toolchains = ToolchainRegistry(
             store, self.executors, self.pools, clock, settings.min_isolation
         )
+
         self.storage = StorageQuota(store, self.blobs, clock, settings)
         self.holds = HoldTracker(store, self.storage)
         self.watchers = WatchRegistry(clock)
         self.drop_output = DropLiveOutput(store)
+
         self.run_counter = RunCounter(store)
         self.recent_runs = RecentRunTracker(self.executors.get, self.run_counter.count)
         self.metrics_registry = CollectorRegistry()

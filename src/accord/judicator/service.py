@@ -165,6 +165,7 @@ class JudicatorService(JudicatorStub):
         self._lock = threading.Lock()
         self._started = False
         self._stopped = False
+
         member = RegisteredJudicator(name=settings.name, address=address, version=__version__)
         self.context = context = JudicatorContext(
             store,
@@ -176,18 +177,22 @@ class JudicatorService(JudicatorStub):
             ids.jitter,
             is_shared=connect_peer is not None,
         )
+
         self.metrics_registry = context.metrics_registry
         self.metrics_registry.register(SampleCollector(self._read_samples))
         auditor = Auditor(context, ids, audit_policy)
         self.leadership = Leadership(
             store, registry, context.loop, clock, ids, member, self._observe_leader_change
         )
+
         dependencies = DependencyTracker(store, context.blobs, context.task_updater)
         task_factory = TaskFactory(context, ids, max_limits, assimilators, dependencies)
         executor_admin = ExecutorAdminHandler(context)
+        # ``self.extensions`` is built below from these objects, so they reach it through lambdas.
         schedulability = Schedulability(context, lambda classes: self.extensions.forecast(classes))
         batches = BatchHandler(context, ids, task_factory, schedulability)
         accounts = AccountHandler(store, lambda token: self.extensions.check_token(token))
+
         kernel = Kernel(
             context=context,
             ids=ids,
@@ -204,6 +209,7 @@ class JudicatorService(JudicatorStub):
         self.extensions = extensions = CompositeExtension(
             create_extension(kernel) for create_extension in apps
         )
+
         reference_readers = {**REFERENCE_READERS, **extensions.reference_readers}
         store.index_values(reference_readers)
         context.submissions.rules = extensions.submission_rules
@@ -215,6 +221,7 @@ class JudicatorService(JudicatorStub):
             ),
             extensions.storage_usage() + environment_bytes(context.store),
         )
+
         self.leader = LeaderJobs(
             context,
             task_factory,
@@ -224,6 +231,7 @@ class JudicatorService(JudicatorStub):
             value_prefixes=reference_readers.keys(),
             forecast=extensions.forecast,
         )
+
         self._uploads = UploadSpool(
             context.blobs, clock, spool, settings.upload_space, context.storage
         )
@@ -247,6 +255,7 @@ class JudicatorService(JudicatorStub):
             settings.lease / 5,
         )
         """The periodic jobs that every judicator runs."""
+
         context.listener.wake_batch_jobs = self.leader.batch_jobs.kick
         context.listener.wake_audits = self.housekeeping.kick
 
@@ -288,6 +297,7 @@ class JudicatorService(JudicatorStub):
                 *extensions.handlers,
             ]
         )
+
         self._router = LeaderRouter(handlers, context.loop, self.leadership, clock, connect_peer)
         super().__init__(self._router)
         self.served = JudicatorEndpoint(

@@ -114,6 +114,7 @@ class Auditor:
         )
         if not candidates:
             return False
+
         deadline = 2 * delay_bound(task, self._policy) + QUEUE_ALLOWANCE_SECONDS
         new_task = _make_audit_task(
             attach_dependency_files(task, self._store),
@@ -125,6 +126,7 @@ class Auditor:
         audit = msgspec.structs.replace(
             audit, excluded_executors=barred, hr_class=task.hr_class, audited_user=task.user
         )
+
         (stored,) = self._loop.call(AddTasks([audit]))
         is_new: bool = stored.id == audit.id
         if is_new:
@@ -158,6 +160,7 @@ class Auditor:
         )
         if task is None:
             return  # purged meanwhile: there is nothing to compare the results with
+
         try:
             result_groups = _group_results(task, audit)
         except _ComparisonRunRequired:
@@ -165,11 +168,13 @@ class Auditor:
             _log.warning("An audit ended with results that cannot be compared", extra=extra)
             return
         findings = reputation.evaluate_audit(result_groups)
+
         class_name = task_class(task)
         caught = ExecutorName(completion.options["caught"])
         if findings.majority_result is None:
             with self._lock:
                 self._cooldown_until[task.pool, class_name] = now + NONDETERMINISM_COOLDOWN_SECONDS
+
         has_enough_results = len(result_groups) >= reputation.LARGE_AUDIT_RESULTS
         if caught in findings.right or (findings.majority_result is None and has_enough_results):
             acquittal = ReputationEvent(
@@ -179,8 +184,10 @@ class Auditor:
                 count=int(completion.options["checked"]),
             )
             self._loop.call(RecordReputation(class_name, acquittal))
+
         self._penalize_wrong(task, findings, caught)
         self._report_findings(task, audit, findings)
+
         collusion_found = reputation.colluded(result_groups)
         if findings.majority_result is not None:
             self._open_next_round(
@@ -264,6 +271,7 @@ def _make_audit_task(
         homogeneous=task.spec.redundancy.homogeneous,
         delay_bound=task.spec.redundancy.delay_bound,
     )
+
     spec = msgspec.structs.replace(
         task.spec,
         redundancy=redundancy,

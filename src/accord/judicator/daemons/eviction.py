@@ -129,6 +129,7 @@ class EvictionHandler(EvictionCalls):
     def mark_evictable(self, user: str, ids: Sequence[str]) -> list[str]:
         if len(ids) > MAX_EVICTABLE_IDS:
             raise Invalid(f"Send at most {MAX_EVICTABLE_IDS} IDs at once.", field="ids")
+
         now = self._store.now()
         uploads = tuple(sorted({Digest(id_) for id_ in ids if is_digest(id_)}))
         if uploads:
@@ -139,10 +140,12 @@ class EvictionHandler(EvictionCalls):
             # The name sorts after those of the tasks that have used the uploads.
             name = f"{_PREFIX}{user}/{id_prefix_at(now)}_{uploads[0]}"
             self._store.put_if_absent(name, encode(marks))
+
         ids = [id_ for id_ in ids if not is_digest(id_)]
         ttls: dict[str, float] = {}
         for start in range(0, len(ids), TASKS_PER_PAGE):
             ttls |= self._read_ttls(user, ids[start : start + TASKS_PER_PAGE])
+
         remaining = sorted(ttls)
         while page := tuple(remaining[:TASKS_PER_PAGE]):
             seconds = min(max(ttls[id_] for id_ in page), MAX_MARK_SECONDS)
@@ -228,6 +231,7 @@ class EvictAnswered:
         unneeded = [task for task in tasks.values() if is_purgeable(task, now, 0.0)]
         freed_bytes = self._purge(unneeded) + _release_uploads(self._store, marks, now)
         is_finished = len(unneeded) == len(tasks)
+
         batches = self._store.batches([BatchId(id_) for id_ in ids if id_ not in tasks])
         for batch, _ in batches.values():
             if batch_expires_at(batch) is None:  # it is still needed, or is being deleted
@@ -239,6 +243,7 @@ class EvictAnswered:
             # Like an expiry, an eviction keeps promised uploads.
             expired = replace(batch, purging=True, ttl=0.0)
             is_finished &= self._task_updater.update_batch(expired)
+
         if is_finished:
             self._store.compare_and_swap(pair.name, None, pair.value)
         return freed_bytes

@@ -209,6 +209,7 @@ class CollectBlobs:
         """Take the last three steps. A blob that fails one stays a candidate."""
         current = self._store.blob_records(deletable)
         unchanged = [record for d, record in deletable.items() if current.get(d) == stored[d]]
+
         removed: set[Digest] = set()
         is_backup_running = self._is_backup_running(now)
         if not is_backup_running:
@@ -219,6 +220,7 @@ class CollectBlobs:
                 by_cutoff.setdefault(cutoff, []).append(record.digest)
             for cutoff, digests in by_cutoff.items():
                 removed |= self._blobs.remove(digests, cutoff)
+
         changes: dict[Digest, BlobRecord | None] = dict.fromkeys(removed)
         if is_backup_running or self._blobs.warning():
             unchanged = [*map(waive_deleted_bytes, unchanged)]

@@ -61,6 +61,7 @@ class LeaderJobs:
         store = context.store
         blobs = context.blobs
         settings = context.settings
+
         outage_gap = max(settings.lease / 2, 3 * MAX_JOB_INTERVAL_SECONDS)
         self.task_jobs = self._make_runner(
             TransitionDueTasks(context, outage_gap, dependencies),
@@ -68,6 +69,7 @@ class LeaderJobs:
             wake_when_task_due=True,
         )
         """The jobs that handle task deadlines, and tasks that no executor can run."""
+
         delivery_workers = UserWorkers(DELIVERY_THREADS, context.clock, self._may_run)
         archive_workers = UserWorkers(ARCHIVE_THREADS, context.clock, self._may_run)
         self.workers = (delivery_workers, archive_workers)
@@ -84,12 +86,14 @@ class LeaderJobs:
         """The jobs that find the webhooks, other assimilators and reduce tasks that are due. A user
         decides how long these take, so ``workers`` run them.
         """
+
         self.slow_jobs = self._make_runner(
             RecountBatches(context),
             PurgeOldTasks(context),
             PruneDepartedExecutors(context),
             DeleteUnusedFileLists(store),
         )
+
         collector = CollectBlobs(
             store,
             blobs,
@@ -103,6 +107,7 @@ class LeaderJobs:
             RepairBlobRecords(store, blobs, collector),
             CleanUpBlobStore(blobs, settings.blob_grace),
         )
+
         self.batch_jobs = self._make_runner(
             dependencies,
             ExpireBatches(context),
@@ -113,9 +118,11 @@ class LeaderJobs:
         """The jobs that advance batches. They have a separate loop, so that many batches do not
         delay the other jobs.
         """
+
         self.eviction_jobs = self._make_runner(EvictAnswered(context), ExpireEvictionMarks(context))
         self.pool_jobs = self._make_runner(MoveTasksToPools(context))
         self.extension_runners = tuple(self._make_runner(job) for job in jobs)
+
         self.runners = (
             self.task_jobs,
             self.batch_jobs,

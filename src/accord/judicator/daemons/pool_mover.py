@@ -39,6 +39,7 @@ class MoveTasksToPools:
             self._loop.call(ReloadPools())  # the call that changed them may have failed midway
             self._revision = assignments.revision
             self._cursor = None
+
         query = TaskQuery(
             status=tuple(OPEN_STATUSES),
             limit=MOVE_PAGE_SIZE,
@@ -48,6 +49,7 @@ class MoveTasksToPools:
         page = self._store.search(query)
         # The loop puts each task that it visits into its pool, so no event is needed.
         self._task_updater.apply_events({summary.id: () for summary in page.items})
+
         self._cursor = page.next
         if page.next is not None:
             return 1

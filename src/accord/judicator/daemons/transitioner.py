@@ -58,18 +58,21 @@ class TransitionDueTasks:
         due = self._due_tasks(now)
         if not due:
             return 0
+
         expired = [task for task in due if task_expires_at(task) <= now]
         cutoff = now - self._delete_delay
         losing_files = [task for task in due if task.done_time and task.done_time <= cutoff]
         announce_expiry(self._store, [*expired, *losing_files])
         if expired:
             self._task_updater.purge([task.id for task in expired])
+
         retained = {task.id: task for task in due if task_expires_at(task) > now}
         dependency_events = self._dependencies.poll_ended([*retained.values()])
         events: dict[TaskId, Sequence[Event]] = {
             task_id: (*dependency_events.get(task_id, ()), Tick()) for task_id in retained
         }
         results = self._task_updater.apply_events(events)
+
         was_changed = (
             result.task is not None and result.task.version != retained[task_id].version
             for task_id, result in results.items()

@@ -99,11 +99,13 @@ class AdvanceBatches:
         self._storage = context.storage
         self._submissions = context.submissions
         self._blobs = context.blobs
+
         self._sweep_reader = SweepReader(context.blobs)
         self._backoff: FailureBackoff[BatchId] = FailureBackoff()
         self._retry_cursors: dict[BatchId, tuple[float, TaskId]] = {}
         """By batch: the time of the current retry request, and the last task scanned for it."""
         self._next_stale_check_at = 0.0
+
         self._steps: dict[BatchStep, Callable[[Batch, BatchCounters, float], int]] = {
             BatchStep.GENERATE: self._generate,
             BatchStep.CANCEL: self._cancel,
@@ -147,12 +149,14 @@ class AdvanceBatches:
         """
         if batch.template is None or not self._storage.has_capacity(batch.user):
             return 0
+
         template = batch.template
         count = min(
             batch.cushion - counters.pending,
             batch.total - batch.generated,
             _count_tasks_per_step([(template, self._dependencies.known_ends(template))]),
         )
+
         values, offset = self._sweep_reader.next_values(batch, count)
         tasks = [
             self._task_factory.from_template(
@@ -164,6 +168,7 @@ class AdvanceBatches:
             )
             for index, parameters in enumerate(values)
         ]
+
         updated = _replace(
             batch, generated=batch.generated + len(tasks), row_offset=offset, last_added_at=now
         )
@@ -192,17 +197,20 @@ class AdvanceBatches:
         self._cancel_previous_reduce_task(batch)
         if not self._storage.has_capacity(batch.user):
             return 0
+
         requested_at = batch.retry_before or 0.0
         cursor_requested_at, last_id = self._retry_cursors.get(batch.id, (requested_at, None))
         cursor = last_id if cursor_requested_at == requested_at else None
         tasks = self._store.batch_tasks(batch.id, _RETRYABLE_STATUSES, cursor, MAX_TASKS_PER_STEP)
         if not tasks:
             return self._end_retry(batch)
+
         tasks = tasks[: _count_tasks_per_step([(t.spec, t.dependency_outcomes) for t in tasks])]
         to_retry = [
             t for t in tasks if (t.done_time or 0.0) <= requested_at and has_next_attempt_id(t.id)
         ]
         retries = [self._make_retry(batch, task, now) for task in to_retry]
+
         try:
             with self._submissions.admit(retries, batch.user):
                 updated = _replace(batch, last_added_at=now)
@@ -214,6 +222,7 @@ class AdvanceBatches:
             extra = {"action": "retry_refused", "batch": batch.id, "reason": error.message}
             _log.info("The retry of a batch was refused", extra=extra)
             return self._end_retry(batch)
+
         events = {task.id: (Replaced(by=next_attempt_id(task.id)),) for task in to_retry}
         self._task_updater.apply_events(events)
         self._retry_cursors[batch.id] = (requested_at, tasks[-1].id)

@@ -93,6 +93,7 @@ class BatchHandler(BatchCalls):
     def create_batch(self, new_batch: NewBatch) -> Batch:
         self._validate_new_batch(new_batch)
         self._storage.check_capacity(new_batch.user)
+
         now = self._store.now()
         fields = {name: getattr(new_batch, name) for name in NewBatch.__struct_fields__}
         pins: dict[str, ToolchainInfo] = {}
@@ -102,6 +103,7 @@ class BatchHandler(BatchCalls):
         # ``pins``.
         if new_batch.reduce is not None:
             fields["reduce"] = self._toolchains.bind(new_batch.reduce)
+
         is_template = new_batch.source is BatchSource.TEMPLATE
         batch = Batch(
             id=self._ids.new_batch_id(now),
@@ -112,6 +114,7 @@ class BatchHandler(BatchCalls):
             toolchains=pins,
             **fields,
         )
+
         stored = self._task_updater.add_batch(batch)
         if stored.purging:
             raise Unavailable("The batch with this key is being deleted. Try again in a moment.")
@@ -133,6 +136,7 @@ class BatchHandler(BatchCalls):
                 "A template is required if the source is 'template', and not allowed otherwise.",
                 field="template",
             )
+
         check_axes(new_batch.axes)
         task_count = grid_size(new_batch.axes)
         if task_count > MAX_TASKS_PER_BATCH:
@@ -140,6 +144,7 @@ class BatchHandler(BatchCalls):
                 f"These parameters make {task_count:,} tasks; a batch has at most {MAX_TASKS_PER_BATCH:,}.",
                 field="parameters",
             )
+
         for new_task in (new_batch.template, new_batch.reduce):
             if new_task is not None:
                 self._validate_batch_task(new_task, new_batch)
@@ -148,6 +153,7 @@ class BatchHandler(BatchCalls):
                 "A reduce task gets the results in data/, so it cannot have other data.",
                 field="reduce.data",
             )
+
         self._task_factory.validate_tables(new_batch.axes, new_batch.user)
         if new_batch.on_finish is not None:
             self._task_factory.validate_assimilation(new_batch.on_finish)
@@ -190,6 +196,7 @@ class BatchHandler(BatchCalls):
             task.user != batch.user and not is_problem_author(batch.user, task) for task in tasks
         ):
             raise Invalid("All tasks of a batch must belong to the batch's owner.", field="user")
+
         first_index = batch.total if at < 0 else at
         if first_index > batch.total:
             raise Invalid(
@@ -197,8 +204,10 @@ class BatchHandler(BatchCalls):
                 f"{first_index}.",
                 field="index",
             )
+
         repeated_count = min(len(tasks), batch.total - first_index)
         self._check_repeated_tasks(batch, first_index, tasks[:repeated_count])
+
         new_tasks = tasks[repeated_count:]
         if new_tasks and batch.closed is not None:
             raise AlreadyDone(
@@ -214,10 +223,12 @@ class BatchHandler(BatchCalls):
         is_heartbeat = batch.idle_timeout is not None and batch.closed is None
         if not (new_tasks or closing or is_heartbeat):
             return batch, ()
+
         now = self._store.now()
         total = batch.total + len(new_tasks)
         if total > MAX_TASKS_PER_BATCH:
             raise Invalid(f"A batch has at most {MAX_TASKS_PER_BATCH:,} tasks.", field="tasks")
+
         pins = dict(batch.toolchains)
         tasks = [
             self._task_factory.create(
@@ -228,6 +239,7 @@ class BatchHandler(BatchCalls):
             )
             for offset, new_task in enumerate(new_tasks)
         ]
+
         closed_at = now if closing else batch.closed
         problems = tuple(sorted({*batch.problems, *problems_of(tasks)}))
         if problems and batch.ttl is not None:
@@ -236,6 +248,7 @@ class BatchHandler(BatchCalls):
                 "them. Submit them in a batch without a ttl.",
                 field="ttl",
             )
+
         return _replace(
             batch,
             total=total,
@@ -409,11 +422,13 @@ class BatchHandler(BatchCalls):
         self._task_factory.admit_all(tasks)
         if any(dependency.id == batch_id for task in tasks for dependency in task.spec.after):
             raise Invalid("A task cannot wait for its own batch.", field="after")
+
         originals = self._store.get([task.retry_of for task in tasks if task.retry_of])
         pairs = [
             (_require_replaceable(originals.get(task.retry_of or TaskId("")), batch_id), task)
             for task in tasks
         ]
+
         now = self._store.now()
         pins = dict(self._get_batch(batch_id)[0].toolchains)
         replacements = [

@@ -191,6 +191,7 @@ class ClusterHandler(ClusterCalls):
             if registered is None:
                 raise Unavailable("The registry of judicators cannot be read.")
             self._member_cache = now, (members := registered)
+
         leader = self._leadership.leader_name
         return [
             msgspec.structs.replace(

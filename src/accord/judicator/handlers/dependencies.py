@@ -111,6 +111,7 @@ class DependencyTracker:
         """
         if not new_task.spec.after:
             return
+
         self._expire_cache()
         for index, dependency in enumerate(new_task.spec.after):
             # The result is cached, because thousands of tasks may name the same dependencies.
@@ -119,6 +120,7 @@ class DependencyTracker:
                 dependency.id,
             ) in self._validated:
                 continue
+
             field = f"after.{index}"
             target = self._find_task_or_batch(dependency.id, new_task.user)
             if target is None:
@@ -211,6 +213,7 @@ class DependencyTracker:
             target = self._find_task_or_batch(id_, user)
             if target is None:
                 return DependencyOutcome(id=id_, failed="deleted")
+
             if isinstance(target, Task):
                 if not is_done(target) and not target.has_dependents:
                     target = self._task_updater.apply_event(target.id, DependentAdded())
@@ -219,6 +222,7 @@ class DependencyTracker:
                     if is_done(target)
                     else None
                 )
+
             batch, counters = target
             if batch.done is not None:
                 return self._batch_end(batch, counters)

@@ -55,6 +55,7 @@ class EnvironmentHandler(EnvironmentCalls):
         ids.validate_name(environment.name)
         key = _key(user, environment.name)
         document = encode(environment)
+
         sizes = {entry.name: len(entry.value) for entry in scan_all(self._store, _key(user, ""))}
         growth = len(document) - sizes.pop(key, 0)
         if len(sizes) >= MAX_ENVIRONMENTS_PER_USER or (
@@ -65,6 +66,7 @@ class EnvironmentHandler(EnvironmentCalls):
                 f"{MAX_BYTES_PER_USER >> 20} MiB of variables and digests. Delete one first.",
                 field="name",
             )
+
         if (environment.archive is None) == (environment.image is None):
             raise Invalid("An environment has either packages or an image.", field="image")
         if environment.image and environment.image.repository:
@@ -73,6 +75,7 @@ class EnvironmentHandler(EnvironmentCalls):
                 "build again: accord env create NAME --image REFERENCE",
                 field="image",
             )
+
         self._require_blobs(user, environment.contents)
         if growth > 0:
             self._storage.charge(user, growth)

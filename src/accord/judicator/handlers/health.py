@@ -69,15 +69,18 @@ class HealthChecker:
         leader = self._leader.start()
         bucket = self._bucket.start()
         probes: list[Future[Any]] = [read, write, leader]
+
         wait(probes, _SUSPICION_SECONDS)
         servers = self._servers.start() if any(map(_describe_failure, probes)) else None
         deadline = self._context.clock.monotonic() + PROBE_TIMEOUT_SECONDS - _SUSPICION_SECONDS
         wait([*probes, bucket], PROBE_TIMEOUT_SECONDS - _SUSPICION_SECONDS)
         read_failure, write_failure, leader_failure = map(_describe_failure, probes)
+
         members: Sequence[ServerStatus] = ()
         if servers and (read_failure or write_failure or leader_failure):
             wait([servers], max(0.0, deadline - self._context.clock.monotonic()))
             members = () if _describe_failure(servers) else servers.result()
+
         if (read_failure or write_failure) and (lost := _describe_lost_majority(members)):
             return [HealthProblem(code="no_majority", detail=lost)]
         if read_failure:
@@ -88,6 +91,7 @@ class HealthChecker:
                     code=code, detail=f"{read_failure} {_describe_members(members)}".strip()
                 )
             ]
+
         problems = list(self._find_store_problems(write_failure))
         if bucket_failure := _describe_failure(bucket):
             problems.append(HealthProblem(code="bucket_failing", detail=bucket_failure))

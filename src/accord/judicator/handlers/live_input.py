@@ -49,18 +49,21 @@ class LiveInputHandler(InputWriteCalls, InputReadCalls):
             )
         if status_of(task).done:
             raise AlreadyDone("The task is done, so its program reads no more input.", id=task_id)
+
         with self._write_lock:
             sizes = self._store.output_sizes(task_id, LIVE_INPUT_REPLICA)
             stored_size = sizes.get(_DATA_STREAM, 0)
             start = stored_size if offset < 0 else offset
             end = start + len(data)
             _check_write_range(start, end, stored_size, is_closed=_EOF_STREAM in sizes)
+
             if end > stored_size:
                 self._storage.charge(task.user, end - stored_size)
             chunks = [_make_chunk(task_id, _DATA_STREAM, start, data)] if end > stored_size else []
             if close:
                 chunks.append(_make_chunk(task_id, _EOF_STREAM, 0, b"."))
             self._store.append_output(chunks)
+
         self._watchers.wake([task_id])
         return max(stored_size, end)
 

@@ -42,6 +42,7 @@ def estimate_position(
     capable = [
         e for e in executors if accepts_work(e) and satisfies(e, own_queue.needs, min_isolation)
     ]
+
     ahead_by_user: dict[UserName, int] = {own_queue.user: store.count_queued(key, task.id)}
     higher_priority_count = 0
     for other_key in store.queues():
@@ -56,6 +57,8 @@ def estimate_position(
             before_task = task.id if queue.user == own_queue.user else None
             ahead_count = store.count_queued(other_key, before_task)
             ahead_by_user[queue.user] = ahead_by_user.get(queue.user, 0) + ahead_count
+
+    # Users of one priority take turns by weight, so only part of another user's tasks may go first.
     weights = {
         user: user_weights.get(user, 1.0)
         for user, n in ahead_by_user.items()
@@ -67,6 +70,7 @@ def estimate_position(
         for user, count in ahead_by_user.items()
         if user in weights
     )
+
     return QueuePosition(
         position=higher_priority_count + same_priority_count,
         share=weights[own_queue.user] / sum(weights.values()),

@@ -189,6 +189,7 @@ class ReportHandler(ReportCalls):
         registration = finished.registration
         if is_comparison_number(number):
             return _comparison_event(executor, finished)
+
         if finished.end is not None:
             end = _truncate_failure_message(finished.end)
             problem = self._find_result_problem(end) if isinstance(end, Result) else ""
@@ -199,6 +200,7 @@ class ReportHandler(ReportCalls):
                 )
                 message = f"The executor's report is invalid: {problem}."
                 end = Failure(error_class=ErrorClass.INTERNAL_FAIL, message=message, started=True)
+
             replica = task.replica(number) if task else None
             is_expected = replica and replica.executor == executor and replica.result is None
             if task and is_expected and isinstance(end, Result):
@@ -210,6 +212,7 @@ class ReportHandler(ReportCalls):
                 end=end,
                 cores=cores,
             )
+
         if finished.killed:
             return Killed(
                 number=number,

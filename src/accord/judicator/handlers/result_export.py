@@ -59,6 +59,7 @@ def result_record(
     stdout, is_truncated, stdout_error = _read_stdout(result, blobs)
     score = score_of(task.spec, result)
     failure = classify_replica(task.spec, replica) if replica else None
+
     return {
         "id": task.id,
         "index": index_and_attempt(task.id)[0] if task.batch else None,

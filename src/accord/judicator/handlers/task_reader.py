@@ -190,6 +190,7 @@ class TaskReader(TaskReadCalls):
         number = replica.number if replica else cursor.number
         offsets = dict(cursor.offsets) if number == cursor.number else {}
         chunks = self._next_chunks(task, replica, offsets) if replica else []
+
         is_final = view.status.done and not chunks
         progress = " ".join(f"{index}:{phase}" for index, phase in view.phases.items())
         if view.unschedulable:
@@ -197,6 +198,7 @@ class TaskReader(TaskReadCalls):
         has_changed = (task.version, progress) != (cursor.version, cursor.progress)
         # Send the final view only after all output, so that a client that stops there misses none.
         send_view = has_changed and (is_final or not view.status.done)
+
         for chunk in chunks:
             offsets[chunk.stream] = chunk.offset + len(chunk.data)
         next_cursor = FollowCursor(
@@ -217,11 +219,14 @@ class TaskReader(TaskReadCalls):
         # A volunteer's machine is untrusted, so its live output is not shown.
         if replica.volunteer and replica.result is None:
             return []
+
         result_streams = output_streams(replica.result) if replica.result else None
         live_sizes = (
             {} if result_streams is not None else self._store.output_sizes(task.id, replica.number)
         )
+
         chunks = []
+        # The program's live output could reveal hidden test cases, so show only the compiler's.
         for stream in (
             LIVE_OUTPUT_STREAMS[:2]
             if result_streams is None and has_hidden_cases(task)
@@ -236,6 +241,7 @@ class TaskReader(TaskReadCalls):
                 )
             else:
                 data = b""
+
             if data:
                 chunks.append(
                     Chunk(

@@ -380,7 +380,9 @@ class TaskHandler(TaskCalls):
         is_servable = {
             class_: not is_stuck(requirements, snapshot) for class_, requirements in classes.items()
         }
+
         groups: dict[tuple[UserName, str], PendingGroup] = {}
+        # Stuck queues sort first, so the limit cuts off the others before them.
         for key in sorted(queue_heads, key=lambda key: is_servable[Queue.parse(key).class_key])[
             :MAX_GROUPS_PER_RESPONSE
         ]:
@@ -393,6 +395,7 @@ class TaskHandler(TaskCalls):
                 and (task := self._store.get([task_id]).get(task_id))
             ):
                 reason = explain_stuck_queue(task, queue.needs, snapshot)
+
             group = groups.get((queue.user, reason))
             groups[queue.user, reason] = PendingGroup(
                 user=queue.user,
@@ -402,4 +405,5 @@ class TaskHandler(TaskCalls):
                 explanation=reason or "Waiting for a turn on an executor.",
                 task=task_id,
             )
+
         return Backlog(groups=tuple(sorted(groups.values(), key=lambda w: (not w.stuck, -w.count))))

@@ -72,14 +72,17 @@ class LoopListener(TurnListener):
                 self._executors.record(named.name, executor)
             if executor:
                 _log_executor_change(before_executor, executor)
+
         self._wake_watchers(turn, due_batches)
         for before, after in turn.task_changes:
             self._on_task_change(before, after, now)
             if _log.isEnabledFor(logging.DEBUG):
                 _log_replica_changes(before, after)
+
         if turn.audit_triggers:
             self.audit_triggers += turn.audit_triggers
             self.wake_audits()
+
         for executor_name, task_id, reason in turn.refusals:
             extra = {
                 "action": "report_refused",

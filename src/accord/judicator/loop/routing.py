@@ -107,12 +107,14 @@ class LeaderRouter(Channel):
                 except Unavailable as error:
                     if not _may_forward_again(error):
                         raise
+
             deadline = deadline or self._clock.monotonic() + LEADER_TIMEOUT_SECONDS
             if self._connect is None or self._is_closed or self._clock.monotonic() >= deadline:
                 raise NotLeader(None, **{TRY_NEXT_FIELD: int(self._is_closed)})
             self._leadership.wake()
             with self._changed:
                 self._clock.wait(self._changed, RETRY_INTERVAL_SECONDS)
+
         try:
             return self._local.send(call, arguments)
         except NotLeader as error:

@@ -308,8 +308,10 @@ class SchedulerLoop:
             self._handle_failure(error, envelopes)
             self._schedule_timer(SWEEP_INTERVAL_SECONDS)
             return
+
         self._is_failing = False
         self._schedule_timer(_seconds_until_timer(scheduler, self._store.now()))
+
         handled_count = len(envelopes) - turn.postponed_count
         self._open_replies.update((e.ticket, e.reply) for e in envelopes[:handled_count])
         if turn.postponed_count:
@@ -317,10 +319,12 @@ class SchedulerLoop:
                 self._mailbox.put_back(envelopes[handled_count:])
         elif turn.writes != _NO_WRITES:
             self._pause_under_load(scheduler, started_at)
+
         try:
             self._listener.after_commit(turn, due_batches, now)
         except Exception:  # noqa: BLE001  # the turn is durable, so its senders must get their replies
             _log.exception("Observing a turn failed", extra={"action": "listener_failed"})
+
         for ticket, result in turn.replies:
             reply = self._open_replies.pop(ticket)
             if isinstance(result, AccordError):
@@ -412,6 +416,7 @@ class SchedulerLoop:
             self._resign()
             _fail_all([envelope.reply for envelope in envelopes], NotLeader())
             return
+
         if isinstance(cause, AccordError):
             error = cause
         else:
@@ -419,12 +424,14 @@ class SchedulerLoop:
         if not self._is_failing or error is not cause:
             _log.warning("A turn failed", extra={"action": "turn_failed"}, exc_info=cause)
         self._is_failing = True
+
         is_outage = isinstance(error, Unavailable) and not isinstance(error, (Conflict, DiskFull))
         if self._scheduler:
             self._carryover = self._scheduler.carry_over()
         if is_outage:  # executors could not report, so each gets a full lease
             self._carryover = Carryover(usage=self._carryover.usage)
         self._drop_memory(Unavailable("The judicator is reloading its state. Try again."))
+
         for envelope in envelopes:
             if is_outage or envelope.is_retry:
                 envelope.reply.set_exception(_copy(error))

@@ -129,6 +129,7 @@ class RecentRunTracker:
             task=task.id,
             user=task.user,
         )
+
         key = (task.id, replica.number)
         with self._lock:
             if is_running:

@@ -31,6 +31,7 @@ def offload_large_outputs(result: Result, task: Task, blobs: BlobStore) -> Resul
     streams = [content for content in result.contents() if content.inline]
     if not streams:
         return result
+
     earlier = [c for replica in task.replicas if replica.result for c in replica.result.contents()]
     excess = inline_bytes((*input_contents(task), *earlier, *streams)) - MAX_INLINE_TOTAL_BYTES
     offloaded: dict[Digest, Content] = {}
@@ -40,6 +41,7 @@ def offload_large_outputs(result: Result, task: Task, blobs: BlobStore) -> Resul
         if content.digest not in offloaded:
             offloaded[content.digest] = offload_content(content, blobs)
         excess -= content.size
+
     if not offloaded:
         return result
     return msgspec.structs.replace(

@@ -106,12 +106,14 @@ class StorageQuota(StorageCalls):
         self._blobs = blobs
         self._clock = clock
         self._settings = settings
+
         self.get_upload_usage: Callable[[], Mapping[UserName, int]] = dict
         """Returns the bytes of unfinished uploads by user."""
         self.get_other_usage: Callable[[], Counter[UserName]] = Counter
         """Returns the bytes by user that are neither tasks nor blobs. They count as files."""
         self.observe_refusal: Callable[[UserName, int], None] = lambda _user, _size: None
         """Called with the user and the bytes, whenever a quota refuses them."""
+
         self._lock = threading.Lock()
         self._space: DiskSpace | None = None
         """The last measurement of the disk. None before the first measurement; nothing is rejected
@@ -124,6 +126,7 @@ class StorageQuota(StorageCalls):
         self._other_bytes: Counter[UserName] = Counter()
         self._counted_blobs: set[tuple[UserName, Digest]] = set()
         """The blobs counted since the last measurement."""
+
         self._measured_at = self._next_scan_at = -math.inf
         self._short_until = -math.inf
         self._hold_reasons: dict[UserName, str] = {}
@@ -442,17 +445,20 @@ class UploadSpool(UploadCalls, BlobCalls):
                 f"The name of an upload has 1 to {MAX_UPLOAD_NAME_CHARS} characters.",
                 field="upload",
             )
+
         entry = self._find_upload(upload)
         if entry is None:
             if offset:
                 raise _gap_error(0, offset)
             self._evict_if_at_limit(upload)
             entry = self._open_upload(upload)
+
         # The per-upload lock serializes the writes of concurrent chunks.
         with entry.lock:
             entry.last_write_at = self._clock.monotonic()
             if entry.is_discarded or not entry.accepts(offset, len(data)):
                 raise _gap_error(0 if entry.is_discarded else entry.size, offset)
+
             new_bytes = offset + len(data) - entry.size
             try:
                 self._check_spool_space(entry, new_bytes)
@@ -460,6 +466,7 @@ class UploadSpool(UploadCalls, BlobCalls):
                 if self._must_give_way(entry):
                     self._discard(upload, entry)
                 raise
+
             with self._discard_if_full(upload, entry):
                 self._storage.check_deletion_backlog(_owner_to_user(entry.owner))
                 self._storage.check_capacity(
@@ -505,12 +512,14 @@ class UploadSpool(UploadCalls, BlobCalls):
         entry = self._find_upload(upload)
         if entry is None:
             return self._committed_blob(upload)
+
         # Held while the blob is stored, so that a repeated call waits for the result.
         with entry.lock:
             if entry.is_discarded:
                 return self._committed_blob(upload)
             if entry.early_chunks:
                 raise _gap_error(entry.size, min(entry.early_chunks))
+
             try:
                 with self._discard_if_full(upload, entry):
                     blob = self._blobs.put(
@@ -519,6 +528,7 @@ class UploadSpool(UploadCalls, BlobCalls):
             except Invalid:  # digest mismatch: a retry cannot succeed
                 self._discard(upload, entry)
                 raise
+
             self._storage.record_blob(UserName(user), *blob)
             with self._lock:
                 self._committed[upload] = blob

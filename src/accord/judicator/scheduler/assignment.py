@@ -106,6 +106,7 @@ class ReplicaClaimer:
         pending = self.evaluator.pending_work(executor, now, held_users)
         if not pending.eligible.matches:
             return
+
         slots = min(
             max_slots,
             MAX_REPLICAS_PER_RESPONSE - len(report.assignments),
@@ -114,6 +115,7 @@ class ReplicaClaimer:
         quotas = ClaimQuotas(self._reputations, executor, session, slots, now)
         capacity = msgspec.structs.replace(report.capacity, slots=slots)
         attempt = ClaimAttempt(executor, session, report, quotas, capacity, now)
+
         for rounds_done in range(MAX_CLAIM_ROUNDS):
             if not self._has_room(attempt):
                 break
@@ -133,6 +135,7 @@ class ReplicaClaimer:
                 break
             for turn in turns:
                 yield from self._serve(attempt, turn)
+
         quotas.record_sent()
         self._tasks.queues.drop_empty()
 
@@ -166,12 +169,14 @@ class ReplicaClaimer:
             candidates = yield from self._load_candidates(attempt, turn, remaining)
             if not candidates:
                 break
+
             for task, key in candidates:
                 if not self._has_room(attempt):
                     break
                 if self._tasks.move_to_pool(task, attempt.now):
                     declined_count += 1
                     continue
+
                 quota = attempt.quotas.for_task(task)
                 if quota.remaining <= 0:
                     user = task.user if quota.blamed else None
@@ -184,6 +189,7 @@ class ReplicaClaimer:
                     continue
                 attempt.declined_tasks.add(task.id)
                 declined_count += 1
+
         if not any(map(self._tasks.queues.count, turn.queues)):
             attempt.exhausted_queues.update(turn.queues)
         attempt.blocked_classes.update(
@@ -240,10 +246,12 @@ class ReplicaClaimer:
         info = attempt.executor.info
         if info.public and is_platform_unconfirmed(task, info, self._executors.values()):
             return True
+
         if not _may_have_run_before(task):
             return False
         if attempt.session.runs and Queue.parse(key).needs.alone:
             return True
+
         if key not in attempt.alternatives:
             queue = Queue.parse(key)
             attempt.alternatives[key] = [
@@ -253,6 +261,7 @@ class ReplicaClaimer:
                 and other.name != info.name
                 and self.evaluator.task_size(other, queue) is not None
             ]
+
         others = attempt.alternatives[key]
         if _needs_comparison_run(task):
             return should_avoid_for_comparison(task, info.name, others, attempt.now)
@@ -321,10 +330,12 @@ class ClaimAttempt:
         self.quotas = quotas
         self.remaining_capacity = capacity
         self.now = now
+
         self.exhausted_queues: set[str] = set()
         self.declined_tasks: set[TaskId] = set()
         self.alternatives: dict[str, list[ExecutorName]] = {}
         """The other executors that can serve each queue."""
+
         self.has_hit_quota = False
         """True if a candidate was skipped because the executor's quota for its task class is used up."""
         self.blocked_classes: set[tuple[str, UserName | None]] = set()

@@ -106,6 +106,7 @@ class Dispatcher:
         """The completions that were refused in this turn, with the reasons."""
         self.run_count = 0
         """The number of runs in progress on executors with a session."""
+
         self._tasks = tasks
         self._executors = executors
         self._sessions = executors.sessions
@@ -114,10 +115,12 @@ class Dispatcher:
         self._reply = reply
         self._min_isolation = min_isolation
         self._draw_random = draw_random
+
         self._claimers: dict[tuple[str, bool], ReplicaClaimer] = {}
         """By pool, and by whether the executors are volunteers'. Each has its own fair shares, so work on
         one group of executors does not count against a user's share of another.
         """
+
         self._waiting: dict[ExecutorName, Session] = {}
         """The sessions whose open report has capacity, longest waiting first."""
         self._waiting_without_workspaces: dict[ExecutorName, Session] = {}
@@ -127,6 +130,7 @@ class Dispatcher:
         """The sessions that may have news."""
         self._deadlines: list[tuple[float, ExecutorName]] = []
         """A heap of the deadlines of open reports, including some that have had their response."""
+
         self._followed_until: dict[TaskId, float] = {}
         self._report_times: dict[ExecutorName, float] = {}
         self._lost = dict.fromkeys(
@@ -379,6 +383,7 @@ class Dispatcher:
         }
         if not waits:
             return
+
         earned = session.transfers.take_seconds(now)
         yield from self._tasks.load([task_id for task_id, _ in waits])
         for key, waited in waits.items():
@@ -386,10 +391,12 @@ class Dispatcher:
             task = self._tasks.peek(task_id)
             if task is None or (stored := find_transfer_extension(task, number)) is None:
                 continue
+
             granted = session.transfer_delays.get(key, stored.delay) + earned
             delay = session.transfer_delays[key] = min(
                 granted, waited, self._policy.max_transfer_delay
             )
+
             is_urgent = stored.deadline - now <= TRANSFER_STORE_SECONDS
             is_due = delay - stored.delay > (0.0 if is_urgent else TRANSFER_STORE_SECONDS)
             if is_due and not self._tasks.is_turn_full:
@@ -412,6 +419,7 @@ class Dispatcher:
         task = after or before
         if task is None:
             return
+
         runs = list_runs(after) if after else []
         for run in list_runs(before) if before else ():
             session = self._sessions.get(run.executor)
@@ -421,11 +429,13 @@ class Dispatcher:
                 session.unconfirmed.pop(key, None)
                 session.strays.add(key)
                 self._check_stray(session, key, after)
+
         for run in runs:
             if session := self._sessions.get(run.executor):
                 self._add_run(session, task, run)
                 if needs_no_more_results(task):
                     self._cancel(session, (task.id, run.number))
+
         for replica in task.replicas:
             session = self._sessions.get(replica.executor) if replica.executor else None
             if session and (task.id, replica.number) in session.strays:

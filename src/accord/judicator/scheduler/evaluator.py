@@ -171,6 +171,7 @@ class Evaluator:
         """Return the pending work that the executor can run, except that of ``held_users``."""
         heads = self._heads.oldest
         executor_class = self._executor_class(executor)
+
         if self._queues_version != (version := (self._heads.versions[self._pool], held_users)):
             self._queues_version = version
             keys = (
@@ -181,8 +182,10 @@ class Evaluator:
             self._queues = sorted(keys, key=heads.__getitem__)
             users = frozenset(Queue.parse(key).user for key in self._queues)
             self.shares.set_pending_users(users, now)
+
         if executor_class.queues is not self._queues:
             self._match_queues(executor, executor_class, self._queues)
+
         eligible = executor_class.eligible
         restricted = executor_class.restricted
         allowed = [
@@ -232,6 +235,7 @@ class Evaluator:
             map(capacity.can_fit, pending.eligible.sizes)
         )
         all_fit = all_fit and not pending.eligible.has_alone
+
         if should_skip is None and all_fit and not starvation_check_due:
             # Fast path: only the top-priority queues of the next few users can matter.
             offers_by_user = self._next_offers(
@@ -248,6 +252,7 @@ class Evaluator:
             if not is_idle:
                 offers = [_require_idle_if_alone(offer, capacity) for offer in offers]
             planned = self._plan_from_all_offers(executor, offers, capacity, now)
+
         self._sent_in_order += sum(turn.number for turn in planned)
         return planned
 

@@ -89,6 +89,7 @@ class ExecutorTable:
         executor = self.records.get(name)
         if executor and report.hello and report.hello.pool != executor.info.pool:
             raise Forbidden(explain_foreign_name(name))
+
         if session := self.sessions.get(name):
             is_current = report.registration == session.registration
             if is_current and report.sequence < session.last_sequence:
@@ -98,6 +99,7 @@ class ExecutorTable:
             is_replaced = report.registration == session.predecessor and session.has_confirmed
             if report.hello is not None and is_replaced:
                 raise Superseded(executor=name)
+
         if report.hello is not None:
             self._check_hello(executor, report.hello, now)
             executor = apply_hello(executor, report.hello, now, draining=report.draining)
@@ -107,6 +109,7 @@ class ExecutorTable:
             or executor.state is ExecutorState.LOST
         ):
             raise NotRegistered(executor=name)
+
         if report.draining and executor.state is ExecutorState.ONLINE:
             executor = replace(executor, state=ExecutorState.DRAINING)
         if report.disk_full != executor.disk_full:

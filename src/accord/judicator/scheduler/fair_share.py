@@ -166,6 +166,7 @@ class FairShareTracker:
         run = self._runs.pop(key, None)
         if run is None:
             return
+
         user = self._usage_of(run.user)
         duration = max(0.0, now - run.started_at)
         user.slots -= run.slots
@@ -175,6 +176,7 @@ class FairShareTracker:
             # Discard the accumulated rounding errors.
             user.start_time_sum = 0.0
             user.expected_usage = 0.0
+
         if is_handed_back:
             user.past_usage += run.slots * max(0.0, duration - MIN_PREFETCH_TIMEOUT_SECONDS)
         else:
@@ -185,6 +187,7 @@ class FairShareTracker:
             self._typical_run_seconds += RUN_TIME_SMOOTHING_FACTOR * (
                 duration - self._typical_run_seconds
             )
+
         self._update_rank(run.user, user, now)
 
     def _usage_of(self, name: UserName) -> _UserUsage:

@@ -35,15 +35,18 @@ def validate_hello(report: Report, info: ExecutorInfo) -> None:
             "languages and tags.",
             field="hello",
         )
+
     if info.name != report.executor or info.registration != report.registration:
         raise Invalid(
             "The hello names another executor or registration than the report.", field="hello"
         )
+
     if info.isolation.level not in ISOLATION_LEVELS:
         levels = ", ".join(ISOLATION_LEVELS)
         raise Invalid(f"isolation.level must be one of {levels}.", field="hello.isolation.level")
     if not info.registration or not info.instance_key:
         raise Invalid("The hello needs a registration and an instance key.", field="hello")
+
     if not 0 <= info.slots <= MAX_SLOTS:
         raise Invalid(
             f"An executor has at most {MAX_SLOTS} slots, not {info.slots}. Lower executor.slots.",

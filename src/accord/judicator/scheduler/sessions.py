@@ -66,11 +66,13 @@ class Session:
         """True if the executor's previous process was draining when it ended."""
         self.has_confirmed = False
         """True once a report has confirmed a response. That shows that the process outlived its hello."""
+
         self.last_report = now
         self.broken_since: float | None = None
         """When the executor's last connection closed, unless it has reported since."""
         self.last_sequence = -1
         self.report: OpenReport | None = None
+
         self.is_reconciled = False
         """True once the executor has listed its runs. Only then is ``runs`` complete."""
         self.runs: dict[ReplicaKey, HeldRun] = {}
@@ -82,9 +84,11 @@ class Session:
         """The runs that the executor must stop, each with the first response that said so."""
         self.new_followers: dict[TaskId, None] = {}
         self.deadlines_checked_at = 0.0
+
         self.transfers = TransferAccount(now)
         self.transfer_delays: dict[ReplicaKey, float] = {}
         """The seconds that runs have been granted for transfers, which their tasks may not have yet."""
+
         # A report may still name a response of an earlier session, which must confirm nothing here.
         self._response_number = self._confirmed_number = int(now * _MAX_RESPONSES_PER_SECOND)
 

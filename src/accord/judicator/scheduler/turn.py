@@ -124,14 +124,17 @@ class Scheduler:
             self._reply,
             draw_random,
         )
+
         for (pool, user), slot_seconds in carryover.usage.items():
             self._dispatcher.charge_usage(pool, user, slot_seconds, now)
+
         self.earliest_deadline = math.inf
         """When the first open report or waiter must be answered."""
         self._outage_gap = max(rules.lease.lease / 2, MIN_OUTAGE_SECONDS)
         self._last_turn_at = carryover.last_turn_at or now
         self._next_sweep_at = now
         self._next_scan_at = now
+
         self._waiters: dict[TaskId, list[_Waiter]] = {}
         self._wait_deadlines: list[tuple[float, TaskId]] = []
         """A heap of the waiters' deadlines, including some that have had their reply."""
@@ -419,6 +422,7 @@ class Scheduler:
     def _end_turn(self, postponed_count: int) -> TurnResult:
         for ticket, tasks in self._additions:
             self._reply(ticket, [self.tasks.peek(task.id) or task for task in tasks])
+
         executor_changes = self.executors.take_changes()
         result = TurnResult(
             writes=self._collect_writes(executor_changes),
@@ -430,6 +434,7 @@ class Scheduler:
             refusals=self._dispatcher.take_refusals(),
             errors=self.tasks.take_errors(),
         )
+
         self._replies = []
         self._additions = []
         self._task_changes = []
@@ -444,6 +449,7 @@ class Scheduler:
         reliability, credit = self.reputations.end_turn()
         records = self.executors.records
         changed = {after.name: None for _, after in changes if after and after.name in records}
+
         return Writes(
             added=tuple(added),
             updated=tuple(updated),
