@@ -185,9 +185,11 @@ def remote(service: ThriftService) -> Callable[[C], C]:
         for name, method in vars(protocol).items():
             if name.startswith("_"):
                 continue
+
             declaration = getattr(method, "declaration", None)
             if not isinstance(declaration, _Declaration):
                 raise TypeError(f"{protocol.__name__}.{name} needs an @rpc declaration.")
+
             vars(method)["remote_call"] = RemoteCall(
                 name=name,
                 method=method,
