@@ -202,7 +202,9 @@ def deciding_case_index(cases: Sequence[CaseResult], verdict: Verdict) -> int | 
     Return None if no test case has the verdict, which the rules of a test group can cause.
     """
     matching = [n for n, case in enumerate(cases) if case.verdict is verdict]
-    return matching[-1 if verdict is Verdict.OK else 0] if matching else None
+    if not matching:
+        return None
+    return matching[-1] if verdict is Verdict.OK else matching[0]
 
 
 def make_case_result(

@@ -572,8 +572,10 @@ def retry_rule_for(
 def retry_rule_for_replica(spec: Spec, replica: Replica) -> tuple[str, RetryRule] | None:
     """Return the (key, rule) that retries a finished replica, or None."""
     failure = classify_replica(spec, replica)
+    if not failure:
+        return None
     step = replica.result.execute if replica.result else None
-    return retry_rule_for(spec, failure, step.exit_code if step else None) if failure else None
+    return retry_rule_for(spec, failure, step.exit_code if step else None)
 
 
 def retry_fields(

@@ -24,12 +24,15 @@ def parse_size(text: str, unit: str = "") -> float:
     (268435456, 1610612736, 4096, 0.25)
     """
     match = re.fullmatch(_NUMBER_PATTERN + r"(?:([KMGT])i?B?|(B))?", text, re.IGNORECASE | re.ASCII)
-    prefix = (match[2] or ("" if match[3] else unit)).upper() if match else ""
+    prefix = ""
+    if match and not match[3]:  # a bare B means bytes, whatever the unit
+        prefix = (match[2] or unit).upper()
     if not match or (not prefix and "." in match[1]):
         raise ValueError(
             f"{text!r} is not a size. Write a number of {unit + 'iB' if unit else 'bytes'}, or a number "
             "with K, M, G or T, such as 256M or 1.5G."
         )
+
     number = float(match[1]) if "." in match[1] else int(match[1])
     size = round(number * _BYTES_PER_PREFIX[prefix])
     return size / _BYTES_PER_PREFIX[unit] if unit else size

@@ -368,7 +368,8 @@ def format_future_time(time: float, now: float) -> str:
     """
     hour, minute = divmod(int(time % DAY_SECONDS) // 60, 60)
     days = int((time - now) // DAY_SECONDS)
-    days_suffix = f" in {days} day{'s' if days > 1 else ''}" if days > 0 else ""
+    noun = "days" if days > 1 else "day"
+    days_suffix = f" in {days} {noun}" if days > 0 else ""
     return f"{hour:02}:{minute:02} UTC{days_suffix}"
 
 
