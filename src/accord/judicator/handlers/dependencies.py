@@ -115,10 +115,7 @@ class DependencyTracker:
         self._expire_cache()
         for index, dependency in enumerate(new_task.spec.after):
             # The result is cached, because thousands of tasks may name the same dependencies.
-            if (
-                new_task.user,
-                dependency.id,
-            ) in self._validated:
+            if (new_task.user, dependency.id) in self._validated:
                 continue
 
             field = f"after.{index}"

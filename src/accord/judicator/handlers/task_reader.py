@@ -224,14 +224,13 @@ class TaskReader(TaskReadCalls):
         live_sizes = (
             {} if result_streams is not None else self._store.output_sizes(task.id, replica.number)
         )
+        streams: tuple[str, ...] = LIVE_OUTPUT_STREAMS
+        if result_streams is None and has_hidden_cases(task):
+            # The program's live output could reveal hidden test cases, so show only the compiler's.
+            streams = LIVE_OUTPUT_STREAMS[:2]
 
         chunks = []
-        # The program's live output could reveal hidden test cases, so show only the compiler's.
-        for stream in (
-            LIVE_OUTPUT_STREAMS[:2]
-            if result_streams is None and has_hidden_cases(task)
-            else LIVE_OUTPUT_STREAMS
-        ):
+        for stream in streams:
             offset = offsets.get(stream, 0)
             if result_streams is not None:
                 data = self._read_chunk(result_streams.get(stream), offset)

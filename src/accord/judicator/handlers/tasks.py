@@ -383,9 +383,8 @@ class TaskHandler(TaskCalls):
 
         groups: dict[tuple[UserName, str], PendingGroup] = {}
         # Stuck queues sort first, so the limit cuts off the others before them.
-        for key in sorted(queue_heads, key=lambda key: is_servable[Queue.parse(key).class_key])[
-            :MAX_GROUPS_PER_RESPONSE
-        ]:
+        keys = sorted(queue_heads, key=lambda key: is_servable[Queue.parse(key).class_key])
+        for key in keys[:MAX_GROUPS_PER_RESPONSE]:
             queue = Queue.parse(key)
             task_id = queue_heads[key]
             reason = self._storage.hold_reason(queue.user)
