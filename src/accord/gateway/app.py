@@ -127,6 +127,7 @@ def make_app(
     app = make_api(GatewayApp, judicator, settings, clock, ids, extensions)
     app.register_blueprint(site.blueprint)
     app.register_blueprint(docs.blueprint)
+
     extensions = app.extensions[EXTENSIONS_KEY]
     for extension in extensions:
         # Under "web", so that the site's error handler applies.
@@ -135,18 +136,21 @@ def make_app(
             app.register_blueprint(page_blueprint, name=name)
             if page_blueprint in extension.public_pages:
                 app.config["PUBLIC_BLUEPRINTS"].add(name)
+
     compat_apis = {api.name: api for extension in extensions for api in extension.compat_apis}
     for name in settings.gateway.compat_apis:
         if name not in compat_apis:
             raise config_error(f"gateway.compat_apis: no installed app provides {name!r}.")
     for api in compat_apis.values():
         app.register_blueprint(api)
+
     app.config["BROWSER_APIS"] = {
         api.name for extension in extensions for api in extension.browser_apis
     }
     disabled = compat_apis.keys() - settings.gateway.compat_apis
     app.before_request(partial(_reject_disabled_api, disabled))
     app.register_blueprint(metrics.blueprint)
+
     if settings.gateway.external_url:
         app.config["EXTERNAL_URL"] = settings.gateway.external_url
         app.after_request(urls.make_redirect_relative)
@@ -178,6 +182,7 @@ def make_api(
     """Build an ``app_class`` application that serves only the API."""
     extensions = [extension for extension in extensions if extension.is_enabled(settings)]
     app = _make_base_app(app_class, settings)
+
     shared_dir = Path(path) if (path := os.environ.get(middleware.METRICS_DIR_VARIABLE)) else None
     app.extensions["accord"] = auth.Services(
         judicator=judicator,
@@ -202,8 +207,10 @@ def make_api(
     )
     app.extensions[EXTENSIONS_KEY] = extensions
     app.extensions[UPLOADED_CASES_KEY] = UploadedCases(parse_cases_json)
+
     middleware.install(app)
     errors.install(app)
+
     for module in (
         tasks,
         files,
@@ -222,6 +229,7 @@ def make_api(
     for extension in extensions:
         for api in extension.apis:
             app.register_api(api)
+
     app.wsgi_app = parsing.RequestMiddleware(  # type: ignore[method-assign]  # as Flask documents
         app.wsgi_app,
         uwsgi_chunk_reader(),
@@ -256,6 +264,7 @@ def _make_base_app(app_class: type[T], settings: Settings) -> T:
         template_folder=str(web_dir / "templates"),
         static_folder=str(web_dir / "static"),
     )
+
     app.config.update(
         MAX_CONTENT_LENGTH=settings.gateway.max_body_bytes,
         MAX_FORM_MEMORY_SIZE=parsing.MAX_DOCUMENT_BYTES,
@@ -267,8 +276,10 @@ def _make_base_app(app_class: type[T], settings: Settings) -> T:
         OPENAPI_HTML_STRING=web.API_HOME_TEMPLATE,
         SWAGGER_HTML_STRING=web.API_BROWSER_TEMPLATE,
     )
+
     app.url_map.converters["path"] = _AnyPathConverter
     app.url_map.merge_slashes = False  # an id with slashes gets 404, not a redirect
+
     Bootstrap5(app)
     warning = WEAK_ISOLATION_NOTICES["none"] if settings.allows_no_sandbox else ""
     app.jinja_env.globals["sandbox_warning"] = warning

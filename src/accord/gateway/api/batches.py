@@ -342,6 +342,7 @@ def _create_from_ndjson(
         parser = _batch_parser(caller, head, parser_factory)
         key = idempotency_key(request)
         new_batch = parser.build_batch(head, BatchSource.STREAM, key, fingerprint_of(document))
+
         writer = BatchWriter(
             services.judicator,
             parser.blobs,
@@ -536,8 +537,10 @@ def replay(path: BatchPath, query: ReplayQuery) -> Response:
             oldest_first=True,
         )
     )
+
     old_tasks = [judicator.get(item.id).task for item in page.items]
     new_ids: list[str] = [next_attempt_id(task.id) for task in old_tasks]
+
     until = query.until
     if old_tasks:
         updated_batch = judicator.replace_tasks(
@@ -634,6 +637,7 @@ def _stream_events(
     yield RETRY_DIRECTIVE
     last_sent = None
     keepalive = _KeepaliveTimer(services.clock)
+
     try:
         while True:
             yield_to_others(view.batch.user)
@@ -642,8 +646,10 @@ def _stream_events(
             if message:
                 keepalive.reset()
                 yield message
+            # A message that starts with a colon is only a keepalive, and carries no state.
             if message and not message.startswith(":"):
                 last_sent = state
+
             if view.status.done:
                 yield _format_event("done", {"id": view.batch.id})
                 return

@@ -101,6 +101,7 @@ def get(path: BlobPath, query: UploadQuery) -> Response:
     digest = Digest(path.sha256)
     caller = current_caller()
     judicator = current_services().judicator
+
     if request.method == "HEAD" and not query.temporary:  # it takes the place of an upload
         if caller.admin:
             judicator.allow_blob(digest, caller.user)
@@ -109,6 +110,7 @@ def get(path: BlobPath, query: UploadQuery) -> Response:
         size = judicator.blob_size(digest)
     else:
         size = judicator.blob_size_for(digest, caller.user)
+
     if size is not None:
         read = partial(judicator.read_blob, digest)
         try:
@@ -118,6 +120,7 @@ def get(path: BlobPath, query: UploadQuery) -> Response:
         except Corrupt:
             if request.method != "HEAD":  # HEAD only asks whether an upload is needed
                 raise
+
     response = error_response(404, NotFound.code, "You have no such blob. Upload it by PUT.")
     response.headers[UPLOAD_OFFSET_HEADER] = str(
         judicator.upload_size(_upload_name(caller.user, digest))
@@ -141,6 +144,7 @@ def put(path: BlobPath, query: UploadQuery) -> Response:
     caller.require_role(Role.SUBMITTER)
     digest = Digest(path.sha256)
     start, stop, size = _parse_content_range()
+
     with (
         services.acquire_request_slot(caller.user),
         open_body(request, services.clock, _READ_BYTES) as read,
@@ -152,10 +156,12 @@ def put(path: BlobPath, query: UploadQuery) -> Response:
                 f"The body has {end - start} bytes, and Content-Range says {stop - start}.",
                 field="Content-Range",
             )
+
         if size is not None and end < size:
             response = json_response(BlobOut(sha256=digest, size=end), 202)
             response.headers[UPLOAD_OFFSET_HEADER] = str(end)
             return response
+
         blob = upload.commit()
         if not query.temporary:
             services.judicator.keep_blob(digest, caller.user)

@@ -181,6 +181,7 @@ def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     # Only a load balancer is told to go elsewhere. It sends no token, unlike a client that is still served.
     if is_stopping() and not (asks_for_user or request_secret()):
         raise Unavailable(_STOPPING_MESSAGE, problem="stopping")
+
     proxy = _proxy_load()
     problems = problems_out(with_detail=False)
     status: Literal["ok", "busy", "degraded"] = "ok"
@@ -189,16 +190,19 @@ def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     elif proxy and proxy.pending:
         status = "busy"
     state = Health(status=status, problems=problems)
+
     try:
         caller = current_caller()
     except Unauthenticated:
         return json_response(state)
+
     state.version = __version__
     state.caps = msgspec.structs.asdict(current_services().settings.caps)
     if caller.sees_machines:
         state.judicator = judicator_out(current_services().judicator.ping())
         state.proxy = proxy
         state.problems = problems_out(with_detail=True)
+
     response = json_response(state)
     if asks_for_user:
         response.headers[PROXY_USER_HEADER] = quote(caller.user)

@@ -183,6 +183,7 @@ def _execute(fields: ExecuteFields) -> Response:
     caller.require_role(Role.SUBMITTER)
     if not fields.code:
         raise Invalid("The code is missing. Send it as 'code'.", field="code")
+
     redundancy = fields.model_dump(include={"comparator", "distinct"})
     document = {
         "language": fields.language,
@@ -193,9 +194,11 @@ def _execute(fields: ExecuteFields) -> Response:
         "check": parse_json_parameter(fields.check, "check") if fields.check else None,
         "retry": parse_json_parameter(fields.retry, "retry") if fields.retry else None,
     }
+
     new_task = parse_task(caller, document, idempotency_key(request))
     view = submit_and_wait(new_task, fields.wait, is_synchronous=True)
     check_schedulable(view)
+
     response = _result_response(view, as_json=_wants_json(fields))
     response.headers["X-Accord-Task"] = view.task.id
     response.headers["X-Accord-Status"] = view.status

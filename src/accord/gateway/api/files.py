@@ -121,6 +121,7 @@ def files_of(task: Task, replica_number: int | None) -> dict[str, Content]:
         files["source"] = spec.source.zip
     if spec.source:
         files.update({f"source/{path}": c for path, c in sorted(spec.source.files.items())})
+
     if spec.data:
         files["data"] = spec.data
     if spec.execute.stdin:
@@ -130,6 +131,7 @@ def files_of(task: Task, replica_number: int | None) -> dict[str, Content]:
     for case_number, case in enumerate(spec.cases, start=1):
         case_files = {"stdin": case.stdin, "expected": case.expected}
         files.update({f"cases/{case_number}/{name}": c for name, c in case_files.items() if c})
+
     replica = _select_replica(task, replica_number)
     if replica and replica.result:
         files.update(_step_contents("", replica.result.execute))
@@ -223,6 +225,7 @@ def _zip_download(files: dict[str, Content]) -> Download:
             f"The files exceed {format_size(max_bytes)} in total. Download them one by "
             "one: …/files lists them."
         )
+
     judicator = current_services().judicator
     with current_services().acquire_request_slot(current_caller().user) as stack:
         file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # the stack closes it
@@ -234,6 +237,7 @@ def _zip_download(files: dict[str, Content]) -> Download:
                 with archive.open(entry, "w") as target:
                     for chunk in iter_chunks(partial(read_content, judicator, content)):
                         run_in_thread(partial(target.write, chunk))
+
         etag = "-".join(sorted(c.digest[:12] for c in files.values()))[:200]
         return Download(
             name="source.zip",

@@ -225,6 +225,7 @@ def _list_toolchains(
         )
         for entry in installed
     ]
+
     default_host_name = default.name if default and not default.digest else None
     on_hosts = {
         pair for executor in executors for pair in _list_host_toolchains(executor, language)
@@ -272,6 +273,7 @@ def put(path: ToolchainPath, body: InstallationIn) -> Response:
     current_caller().require_role(Role.ADMIN)
     if len(body.layers) > 1 and not body.image_shell:
         raise Invalid("Only an image has several layers. Set image_shell.", field="layers")
+
     user = current_caller().user
     blobs = new_pending_blobs(user)
     toolchain = Toolchain(
@@ -282,6 +284,7 @@ def put(path: ToolchainPath, body: InstallationIn) -> Response:
         env=parse_env([f"{name}={value}" for name, value in body.env.items()]),
         image_shell=body.image_shell,
     )
+
     definition = None
     if body.definition is not None:
         definition = convert_definition(body.definition, "definition")
@@ -290,6 +293,7 @@ def put(path: ToolchainPath, body: InstallationIn) -> Response:
         packages=tuple(body.packages),
         definition_json=msgspec.json.encode(definition),
     )
+
     current_services().judicator.put_toolchain(user, installation)
     return json_response(_installation_out(installation))
 

@@ -432,6 +432,7 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
     score = score_of(task.spec, result)
     spec = unpack_inline_cases(task.spec)
     problem = spec.problem
+
     return TaskOut.from_sources(
         task,
         step,

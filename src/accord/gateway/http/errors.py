@@ -126,6 +126,7 @@ def error_response(
             "code": code,
         }
         response = Response(json.dumps(body), status, content_type="application/problem+json")
+
     if status == 401:
         response.headers["WWW-Authenticate"] = 'Bearer realm="accord"'
     if status == 503:

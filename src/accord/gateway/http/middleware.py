@@ -88,13 +88,16 @@ def _before_request() -> None:
     current_request = unwrap_proxy(request)
     services = unwrap_proxy(current_app).extensions["accord"]
     unwrap_proxy(g).started = services.clock.monotonic()
+
     refuse_if_overloaded()
     check_before_status_request(current_request.endpoint, services)
+
     config = unwrap_proxy(current_app).config
     is_public = current_request.blueprint in config["PUBLIC_BLUEPRINTS"]
     if not is_public:
         is_browser_api = not config["BROWSER_APIS"].isdisjoint(current_request.blueprints)
         check_csrf(current_request, services.settings.gateway, is_browser_api=is_browser_api)
+
     limit_body_size(current_request)
     check_query(current_request)
     if is_public or current_request.method in SAFE_METHODS:
@@ -224,6 +227,7 @@ def _log_request(
     forwarded_for = request.environ.get("HTTP_X_FORWARDED_FOR")
     # The service supervisor's health check asks for a static file every few seconds.
     is_routine = request.method == "GET" and (request.endpoint or "").endswith("static")
+
     _log.log(
         logging.DEBUG if is_routine else logging.INFO,
         "Request completed",

@@ -46,6 +46,7 @@ def check_before_status_request(endpoint: str | None, services: Services) -> Non
         g.services = services
     if not (endpoint in _NEED_STORE or endpoint in _NEED_JUDICATOR or endpoint in _ALWAYS_ANSWER):
         return
+
     is_local = not is_token_required(services.settings.gateway)
     # Fetch the members concurrently with the health problems, because an outage delays both.
     if is_local and endpoint in _NEED_JUDICATOR:
@@ -56,12 +57,14 @@ def check_before_status_request(endpoint: str | None, services: Services) -> Non
         services.problems.discard("")
     if not is_outage(problems):
         return
+
     # Tokens cannot be checked during an outage. So details about machines are shown only to a local
     # request, which needs no token.
     g.services = services
     g.is_outage = True
     if is_local:
         current_caller()  # the debug service adds its diagnostics only for a known caller
+
     can_list = is_local and endpoint in _NEED_JUDICATOR and problems[0].code != "no_judicator"
     if not (can_list or endpoint in _ALWAYS_ANSWER):
         causes = (describe_health_problem(problem, with_detail=is_local) for problem in problems)

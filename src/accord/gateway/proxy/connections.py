@@ -52,11 +52,13 @@ class SlowClientBudget:
         )
         self._bytes_by_host[host] += size
         self._free_bytes -= size
+
         while self._free_bytes < 0:
             [(heaviest_host, _)] = self._bytes_by_host.most_common(1)
             oldest = next(iter(self._greenlets_by_host[heaviest_host]))
             self._release(heaviest_host, oldest)
             oldest.kill(block=False)
+
         try:
             # Do not raise TimeoutError inside the block: that is an OSError, which code in the block
             # may mistake for a failed socket.

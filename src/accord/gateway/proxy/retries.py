@@ -158,6 +158,7 @@ class RequestRetrier:
         """
         length = request.content_length or 0
         size = len(request.encode()) + length
+
         user = None
         with (
             suppress(TimeoutError),
@@ -166,6 +167,7 @@ class RequestRetrier:
             user = self._identify(request, client.host)
         if user == "" or (user and not self._has_buffer_space(user, size)):
             return False
+
         with self._charge_buffer(user, size):
             body = bytearray()  # appending does not copy
             seconds = SETUP_TIMEOUT_SECONDS + size / _MIN_UPLOAD_BYTES_PER_SECOND
@@ -174,6 +176,7 @@ class RequestRetrier:
                     body += part
             client.has_unread_body = False
             rest = self._fetch_response(client, replace(request, body=body), max_silence(body))
+
         with self._slow_clients.wait_for_client(client.host, _SEND_TIMEOUT_SECONDS, len(rest)):
             client.socket.sendall(rest)
         return True
@@ -233,6 +236,7 @@ class RequestRetrier:
         key = PROXY_KEY_PREFIX + _ids.random_string()
         # HTTP/1.0 has no chunks. nginx uses that version by default.
         is_chunked = request.version == b"1.1"
+
         retrier = gevent.spawn(self._retry_until_result, request, key, client.host)
         watcher = gevent.spawn(client.reader.wait_for_disconnect)
         try:
@@ -242,10 +246,12 @@ class RequestRetrier:
                 client.socket.sendall(client.start_response(request, head, is_delimited=is_chunked))
                 while not gevent.wait([retrier, watcher], silence, 1):
                     client.socket.sendall(encode_chunk(b" ") if is_chunked else b" ")
+
             response = retrier.value
             # Either the client disconnected, or the slow-client budget ended the retries.
             if not isinstance(response, ProxyResponse):
                 raise ConnectionError("The client has disconnected.")  # as sendall would
+
             if not is_late:
                 return client.start_response(request, response)
             if response.status != HTTPStatus.OK:
@@ -275,6 +281,7 @@ class RequestRetrier:
                 if response := _exchange(request, host):
                     return response
             return make_response(HTTPStatus.BAD_REQUEST)
+
         if request.header("Idempotency-Key") is None:
             request = request.with_header("Idempotency-Key", key)
         self._in_flight.acquire(user)
@@ -282,6 +289,7 @@ class RequestRetrier:
             response = self._send_until_result(request, host, user)
         finally:
             self._in_flight.release(user)
+
         if response.status == HTTPStatus.UNAUTHORIZED:  # the token was revoked
             self._users.pop(probe_digest, None)
         return response

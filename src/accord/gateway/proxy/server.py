@@ -96,10 +96,12 @@ class Proxy:
         self._retried_targets = {
             prefix + path for prefix in path_prefixes for path in retried_paths
         }
+
         self._tls_files = website_files(settings) if settings.gateway.uses_https else ()
         self._tls_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._tls_context.minimum_version = ssl.TLSVersion.TLSv1_2
         self._loaded_mtimes: list[int] = []
+
         self._max_open_files = max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         self._slow_clients = SlowClientBudget(
             min(_SLOW_CLIENT_BUDGET_BYTES, max_files // 4 * CONNECTION_OVERHEAD_BYTES)
@@ -108,6 +110,7 @@ class Proxy:
         self._retrier = RequestRetrier(settings.gateway, self._slow_clients, max_files // 4)
         # Each has a second connection, to the gateway. Further clients wait in the listener's backlog.
         self._handlers = Pool((max_files - _OWN_DESCRIPTORS) // 2)
+
         self._connect_lock = Semaphore()
         self._stop_requested = Event()
 
@@ -171,6 +174,7 @@ class Proxy:
                 stack.callback(self._keep_alive.release, client)
                 self._wait_for_request(client)
                 request = _read_request(client)
+
             while request:
                 self._serve_request(client, request)
                 if not client.is_reusable or client.reader.has_discarded:
@@ -179,6 +183,7 @@ class Proxy:
                     self._wait_for_request(client)
                 with self._slow_clients.wait_for_client(host, SETUP_TIMEOUT_SECONDS):
                     request = _read_request(client)
+
             with self._slow_clients.wait_for_client(host, _CLOSE_TIMEOUT_SECONDS):
                 _close_gracefully(client.socket)
 
@@ -236,6 +241,7 @@ class Proxy:
                 with self._slow_clients.wait_for_client(client.host, SETUP_TIMEOUT_SECONDS):
                     client.socket.sendall(client.start_response(request, _NO_GATEWAY_RESPONSE))
                 return
+
             uploader = gevent.spawn(_relay_request, client, request, upstream)
             gateway = MessageReader(upstream)
             try:
@@ -244,6 +250,7 @@ class Proxy:
                     # output goes to a pager.
                     with self._slow_clients.wait_for_client(client.host, None):
                         client.socket.sendall(part)
+
                 if client.has_unread_body:
                     # The gateway discards the body for a while, so that a client that is still sending
                     # gets to read the response.

@@ -235,6 +235,7 @@ def executors() -> PageResponse:
         (executor_out(e, list_executor_languages(e)), e.last_report, _available_actions(e))
         for e in visible
     ]
+
     count_by_owner = Counter(e.info.owner for e in visible if accepts_work(e) and e.info.owner)
     owners = sorted(
         (
@@ -243,6 +244,7 @@ def executors() -> PageResponse:
         ),
         key=lambda row: (-row[2], row[0]),
     )
+
     judicator = current_services().judicator
     settings = current_services().settings
     if settings.node.role:
@@ -251,6 +253,7 @@ def executors() -> PageResponse:
         joining = "open"
     else:
         joining = "closed"
+
     return render_template(
         "executors.html",
         executors=rows,

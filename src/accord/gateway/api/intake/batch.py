@@ -293,6 +293,7 @@ class BatchParser:
                 "or stream.",
                 field="template.cases",
             )
+
         for field, content in contents_in(spec):
             if content.inline is not None or field.rpartition(".")[2] not in _TEMPLATED_FIELDS:
                 continue
@@ -471,6 +472,7 @@ def _convert_csv(text: IO[bytes], lines: IO[bytes]) -> CsvTable:
     """Validate the CSV ``text`` and write its rows to ``lines`` as JSON."""
     rows = _iter_rows(text)
     names = _parse_header(next(rows, (1, []))[1])
+
     row_count = 0
     first_row: list[str] = []
     last_row: list[str] = []
@@ -485,10 +487,12 @@ def _convert_csv(text: IO[bytes], lines: IO[bytes]) -> CsvTable:
         ):
             for line_number, row in chunk:
                 _check_row(row, names, line_number)
+
         lines.write(encoded)
         row_count += len(chunk_rows)
         first_row = first_row or chunk_rows[0]
         last_row = chunk_rows[-1]
+
     if not row_count:
         raise Invalid("The CSV has a header but no rows. Add at least one row.", field="csv")
     lines.seek(0)

@@ -355,6 +355,7 @@ def check_zip(stream: IO[bytes], caps: SandboxSettings, field: str) -> list[str]
     """
     count, directory_offset = _check_end_record(stream, field)
     _check_entry_count(count, caps, field)  # before spending time on the entries
+
     try:
         with zipfile.ZipFile(stream) as archive:
             entries = archive.infolist()
@@ -365,17 +366,20 @@ def check_zip(stream: IO[bytes], caps: SandboxSettings, field: str) -> list[str]
         ) from error
     finally:
         stream.seek(0)
+
     if len(entries) != count or any(entry.header_offset >= directory_offset for entry in entries):
         raise Invalid(
             "The directory of the zip file is damaged. Create the zip file again.", field=field
         )
     _check_unpacked_size(entries, caps, field)
+
     names = [name for entry in entries if (name := _validate_entry(entry, field))]
     if len({name.removesuffix("/") for name in names}) < len(names):
         raise Invalid(
             "Two entries of the zip file have the same name. Create the zip file again.",
             field=field,
         )
+
     files = [name for name in names if not name.endswith("/")]
     check_paths(files, field)
     return files
@@ -390,9 +394,12 @@ def _check_end_record(stream: IO[bytes], field: str) -> tuple[int, int]:
     stream.seek(max(0, size - _MAX_ZIP_COMMENT_BYTES - _END_RECORD_BYTES - _ZIP64_LOCATOR_BYTES))
     tail = stream.read()
     stream.seek(0)
+
     record_start = tail.rfind(_END_RECORD_SIGNATURE)
     if record_start < 0 or len(tail) - record_start < _END_RECORD_BYTES:
         raise Invalid("This is not a zip file. Send a zip file.", field=field)
+
+    # The record has the number of entries at offset 10, then the directory's length and offset.
     count, length, offset = struct.unpack_from("<HLL", tail, record_start + 10)
     if tail[max(0, record_start - _ZIP64_LOCATOR_BYTES) :].startswith(
         _ZIP64_LOCATOR_SIGNATURE
@@ -401,6 +408,7 @@ def _check_end_record(stream: IO[bytes], field: str) -> tuple[int, int]:
         offset,
     }:
         raise Invalid("The archive is in the zip64 format. Make it without zip64.", field=field)
+
     record_offset = size - len(tail) + record_start
     # A central directory entry takes at least 46 bytes.
     if (
@@ -438,11 +446,14 @@ def _validate_entry(entry: zipfile.ZipInfo, field: str) -> str:
     name = normalize_path(entry.orig_filename)
     if not name and entry.orig_filename:
         return ""
+
     path = check_path(name.removesuffix("/"), field)
     if path.count("/") >= _MAX_PATH_DEPTH:
         raise Invalid(
             f"{path[:100]!r} is over {_MAX_PATH_DEPTH} directories deep. Flatten it.", field=field
         )
+
+    # The upper 16 bits are the Unix mode. A zip from another system may leave them 0.
     file_type = stat.S_IFMT(entry.external_attr >> 16)
     if file_type not in {0, stat.S_IFREG, stat.S_IFDIR}:
         raise Invalid(

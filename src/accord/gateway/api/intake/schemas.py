@@ -79,14 +79,17 @@ def request_schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema
     """
     app_examples = {type_: example for app in extensions for type_, example in app.schemas.items()}
     examples = {**_EXAMPLES, **{type_.__name__: example for type_, example in app_examples.items()}}
+
     roots = [Submission, BatchIn, TasksIn, *app_examples]
     _, generated = msgspec.json.schema_components(roots, ref_template=_REF_PREFIX + "{name}")
     types = _find_structs(roots)
     by_name = {name: _document_schema(schema, types[name]) for name, schema in generated.items()}
+
     step = by_name[Step.__name__]["properties"]
     for name, schema in by_name.items():
         if issubclass(types[name], Runnable):
             schema["properties"] |= {field: step[field] for field in SHORT_FORM_FIELDS}
+
     task = by_name[Submission.__name__]["properties"]
     del task["case_pack"], by_name[CasePackRef.__name__]  # Accord sets them itself
     del task["problem"], by_name[ProblemRef.__name__], by_name[CaseAccess.__name__]
@@ -95,6 +98,8 @@ def request_schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema
     # Users refer to an environment or an image only by its name.
     del by_name[Environment.__name__], by_name[Image.__name__], by_name[ImageCommand.__name__]
     task["environment"] = {**_STRING_SCHEMA, "description": task["environment"]["description"]}
+
+    # The parser also accepts these short forms, which the structs do not describe.
     task["check"] = {**task["check"], "anyOf": [task["check"]["items"], {"type": "array"}]}
     del task["check"]["type"]
     task["expected"]["anyOf"][-1] = {"$ref": f"{_REF_PREFIX}Content"}
@@ -112,6 +117,7 @@ def request_schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema
     }
     retry_rule = task["retry"]["additionalProperties"]
     task["retry"]["additionalProperties"] = {"anyOf": [retry_rule, {"type": "integer"}]}
+
     edit = {
         "title": "Edit",
         "description": "The changes to apply when a task is retried.",

@@ -179,10 +179,12 @@ class TaskParser:
                 raise Invalid(
                     f"{name} cannot be sent. Write the language as NAME@VERSION.", field=name
                 )
+
         if self._uploaded_cases and has_uploaded_cases(document):
             new_task = self._build_with_uploaded_cases(document, key, self._uploaded_cases, lax=lax)
         else:
             new_task = self._build(document, key, lax=lax, earlier_pack=earlier_pack)
+
         spec = new_task.spec
         if earlier_pack and spec.cases:  # their contents exist only inside that pack
             spec = replace(spec, cases=(), case_pack=self._upload_pack(spec.cases, earlier_pack))
@@ -194,10 +196,12 @@ class TaskParser:
         cache_key = make_cache_key(document, self.blobs, lax=lax)
         if cache_key and (packed := self._last_pack.get(cache_key)):
             return self._build_with_pack(document, key, packed, lax=lax)
+
         blob = self.blobs.resolve_digest(document["cases"]["sha256"], "cases")
         if packed := uploaded.find_pack(cache_key, self.blobs):
             self._last_pack = {cache_key: packed}
             return self._build_with_pack(document, key, packed, lax=lax)
+
         with uploaded.get_user_lock(self._user), self.blobs.discard_unsent_on_exit():
             # Another request may have packed them while this one waited for the lock.
             packed = uploaded.find_pack(cache_key, self.blobs)
@@ -210,6 +214,7 @@ class TaskParser:
                     return new_task
                 packed = self._pack_uploaded_cases(request, new_task.spec)
                 uploaded.add_pack(cache_key, packed)
+
         self._last_pack = {cache_key: packed}
         # Build it again, so that a repeated request gives the same task with or without the cache.
         return self._build_with_pack(document, key, packed, lax=lax)
@@ -250,14 +255,17 @@ class TaskParser:
         submission = self._to_submission(
             expand_short_form(document, self._settings.caps, language), lax=lax
         )
+
         if submission.interactor:
             is_default = self._settings.gateway.isolate_tests
             tester = apply_isolation_default(submission.interactor, is_default=is_default)
             submission = replace(submission, interactor=tester)
+
         check_case_arguments(submission)
         check_exit_codes(submission)
         if len(submission.cases) > MAX_INLINE_CASES:
             submission = self._with_case_pack(submission, earlier_pack)
+
         requested_redundancy = document.get("redundancy")
         redundancy = fill_redundancy_defaults(
             submission, requested_redundancy if isinstance(requested_redundancy, dict) else {}
@@ -386,18 +394,21 @@ def expand_short_form(document: Document, caps: Limits, language: Preset | None 
     if "interactor" not in document and _has_function_test(document.get("cases")):
         document = {**document, "interactor": {"protocol": PYTHON_PROTOCOL}}
     expanded = expand_runnable(document, caps, "", language)
+
     if "on_finish" in expanded:
         if "assimilate" in expanded:
             raise Invalid("Give either on_finish or assimilate.", field="on_finish")
         expanded["assimilate"] = webhook_assimilation(expanded.pop("on_finish"))
     if isinstance(expanded.get("assimilate"), str):
         expanded["assimilate"] = {"handler": expanded["assimilate"]}
+
     if "after" in expanded:
         expanded["after"] = _expand_dependencies(expanded["after"])
     if isinstance(redundancy := expanded.get("redundancy"), dict) and "comparator" in redundancy:
         field = "redundancy.comparator"
         comparator = _expand_check(redundancy["comparator"], caps, field)
         expanded["redundancy"] = {**redundancy, "comparator": comparator}
+
     if isinstance(cases := expanded.get("cases"), list):
         if not cases:
             raise Invalid(
@@ -407,6 +418,7 @@ def expand_short_form(document: Document, caps: Limits, language: Preset | None 
         expanded["cases"] = [
             fill_case_limits(case, expanded["execute"], caps, explicit) for case in cases
         ]
+
     return _expand_checks_and_retries(expanded, caps)
 
 
@@ -505,10 +517,12 @@ def expand_runnable(
                 f"{name} is both at the top level and in execute. Give it once.",
                 field=f"{field_prefix}{name}",
             )
+
     language = language or _resolve_language(expanded, field_prefix, lambda: PRESETS)
     run_command = language.run if language else ()
     if language is None and document.get("protocol") == PYTHON_PROTOCOL:
         run_command = PYTHON_COMMAND
+
     source = expanded.get("source")
     has_own_compile = bool(_as_dict(expanded.get("compile")).get("command"))
     has_own_command = has_own_compile or bool(step.get("command"))
@@ -523,6 +537,7 @@ def expand_runnable(
             if language.compile and not (has_own_compile or language.compiles_in_place(path)):
                 files[language.file] = _copy_content(content)
         source = expanded["source"] = {**source, "files": files}
+
     expanded["execute"] = _fill_step_defaults(
         {**step, **top_level},
         run_command,
@@ -530,12 +545,14 @@ def expand_runnable(
         caps,
         _wait_allowance(document, field_prefix),
     )
+
     compile_step = expanded.get("compile", {} if language and language.compile else None)
     if isinstance(compile_step, dict):
         command = _compile_command(language, source) if language else ()
         expanded["compile"] = _fill_step_defaults(
             compile_step, command, DEFAULT_COMPILE_LIMITS, caps
         )
+
     if is_content(source):
         uploaded_name = source.name if isinstance(source, FilePart) else ""
         name = language.file if language else uploaded_name
@@ -646,11 +663,13 @@ def fill_redundancy_defaults(submission: Submission, requested: Document) -> Red
     """
     if not (requested or submission.public or submission.retry):
         return submission.redundancy
+
     redundancy = submission.redundancy
     retry_attempts = sum(rule.attempts for rule in submission.retry.values())
     explicit = {
         name: getattr(redundancy, name) for name, value in requested.items() if value is not None
     }
+
     # A public task may run on volunteers' machines, so by default two owners must agree. Unless a
     # quorum is given, one result from a trusted executor is enough ("adaptive").
     if submission.public:
@@ -660,12 +679,14 @@ def fill_redundancy_defaults(submission: Submission, requested: Document) -> Red
             "adaptive": "min_quorum" not in explicit,
         }
         redundancy = replace(redundancy, **(public_defaults | explicit))
+
     target = explicit.get("target_replicas", redundancy.min_quorum)
     max_successes = explicit.get("max_success_replicas")
     max_total = explicit.get("max_total_replicas")
     if max_successes is None:
         max_successes = max(_DEFAULT_REDUNDANCY.max_success_replicas, 2 * target)
         max_successes = max(target, min(max_successes, max_total or _MAX_REPLICAS))
+
     if max_total is None:
         headroom = _DEFAULT_REDUNDANCY.max_total_replicas - _DEFAULT_REDUNDANCY.max_success_replicas
         max_total = min(
@@ -673,6 +694,7 @@ def fill_redundancy_defaults(submission: Submission, requested: Document) -> Red
         )
         max_total = max(max_total, min(_MAX_REPLICAS, explicit.get("max_error_replicas", 0)))
         max_total = min(_MAX_REPLICAS, max_total + retry_attempts)
+
     return replace(
         redundancy,
         target_replicas=target,

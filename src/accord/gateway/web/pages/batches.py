@@ -87,6 +87,7 @@ def show(batch_id: str) -> str:
     batch = view.batch
     counters = view.counters
     slowest = TaskQuery(batch=batch.id, slowest_first=True, limit=_SLOWEST_TASK_COUNT)
+
     return render_cooperatively(
         "batch.html",
         batch=batch_out(view),

@@ -188,6 +188,7 @@ def _parse_edits(
         for name in original
         if name in submitted and normalize_newlines(submitted[name]) != original[name]
     }
+
     edits: dict[str, Any] = {
         name: normalize_newlines(submitted[name]) for name in changed & {"source", "stdin"}
     }
@@ -195,6 +196,7 @@ def _parse_edits(
         edits["args"] = parse_arguments(submitted)
     if limits := parse_limits(MultiDict((name, submitted[name]) for name in changed)):
         edits["limits"] = limits
+
     if "expected" in changed and task.spec.expected:
         expected = task.spec.expected  # keep the original comparison settings
         fields = {name: getattr(expected, name) for name in expected.__struct_fields__}

@@ -25,13 +25,16 @@ def show_home() -> str | Response:
     services = current_services()
     if not caller.sees_machines:
         return redirect(url_for(build_menu(caller)[0].pages[0].endpoint), 302)
+
     period = request.args.get("period", "minute")
     if period not in _PERIOD_NAMES:
         raise Invalid(f"period must be one of: {', '.join(_PERIOD_NAMES)}.", field="period")
+
     overview = services.overview("")
     user = None if caller.admin else caller.user
     search = services.judicator.search
     latest = search(TaskQuery(user=user, status=DONE_STATUSES, limit=_RECENT_TASK_COUNT)).items
+
     return render_cooperatively(
         "home.html",
         overview=overview,

@@ -96,6 +96,7 @@ def _parse_submission(form: MultiDict[str, str], language: str | None) -> dict[s
         submission["live_input"] = True
     elif form.get("stdin"):
         submission["stdin"] = forms.normalize_newlines(form["stdin"])
+
     for step in ("compile", "execute"):
         if form.get(step, "").strip():
             submission[step] = {"command": forms.normalize_newlines(form[step])}
@@ -105,6 +106,7 @@ def _parse_submission(form: MultiDict[str, str], language: str | None) -> dict[s
         if not language or not find_language(language)[0].compile:
             raise Invalid("This language has no compiler. Remove the flags.", field="flags")
         submission["compile"] = {"args": flags}
+
     submission |= {
         "args": forms.parse_arguments(form),
         "env": _parse_variables(form),

@@ -58,6 +58,7 @@ def template_context(view: TaskView) -> dict[str, Any]:
     task_response = task_out(view, services.judicator)
     locations = _find_error_locations(task, task_response)
     errors = [at for found in locations.values() for at in found if at.severity == "error"]
+
     return {
         "task": task_response,
         "verdict": describe_result(task, task_response, errors)
@@ -217,6 +218,7 @@ def _output_diffs(task: Task) -> Iterator[tuple[int, SideBySideDiff]]:
         return
     if expected is not None and (expected.file or type_tag(expected) == "program"):
         return
+
     rule = (type_tag(expected), Check(config=expected).options) if expected else ("lines", {})
     stdout = result.execute.stdout
     if not result.cases and expected and expected.text:
@@ -226,6 +228,7 @@ def _output_diffs(task: Task) -> Iterator[tuple[int, SideBySideDiff]]:
             *rule,
         )
         yield from [(0, comparison)] if comparison else []
+
     for index, case, case_result in _wrong_answer_cases(task, result):
         begin, end = case_result.stdout
         text = _read_text(stdout, begin, min(end - begin, _MAX_DIFF_BYTES))

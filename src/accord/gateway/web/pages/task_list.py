@@ -42,6 +42,7 @@ def index() -> tuple[str, int]:
     """Show the list of tasks; its filters are the API's parameters."""
     principal = current_caller()
     query = _parse_filters()
+
     error = ""
     scatter = None
     page = TaskPage(items=(), total=0)
@@ -56,14 +57,17 @@ def index() -> tuple[str, int]:
             scatter = build_scatter_plot(_drop_superseded(done, search).items)
     except Invalid as invalid:  # shown with the form
         error = invalid.message
+
     rows = page.items[: query.limit]
     cursor = rows[-1].id if len(page.items) > len(rows) else page.next
     backlog = (
         current_services().backlog("").for_user(query.user if principal.admin else principal.user)
     )
+
     chosen = ",".join(query.status).split(",")
     # A link may have a value that the form does not offer, such as run_failed. The form must keep it.
     linked = [name for name in (*Status, *Verdict) if name in chosen]
+
     html = render_cooperatively(
         "tasks.html",
         page=page,

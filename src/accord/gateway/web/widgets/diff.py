@@ -63,6 +63,7 @@ def compare(
     pairs = enumerate(
         zip_longest(_split_lines(expected, type_), _split_lines(right, type_)), start=1
     )
+
     scanned = []
     first_diff = None
     for number, (left_line, right_line) in pairs:
@@ -74,6 +75,7 @@ def compare(
             break
     if first_diff is None:
         return None
+
     begin = max(0, first_diff - _CONTEXT_LINES)
     rows = tuple(_make_row(*row) for row in scanned[begin : begin + _MAX_ROWS])
     has_more = begin + len(rows) < len(scanned)

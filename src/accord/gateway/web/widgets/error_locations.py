@@ -71,9 +71,11 @@ def find_locations(text: str, files: Iterable[str], *, failed: bool) -> list[Loc
 def _scan(text: str, files: list[str], *, failed: bool) -> Iterator[Location]:
     if not files or not text:
         return
+
     names = "|".join(map(re.escape, files))
     is_sql = files == ["main.sql"]
     pattern = _SQLITE_POSITION if is_sql else f"{_IN_WORKING_DIRECTORY}(?P<file>{names}){_POSITION}"
+
     for match in re.finditer(pattern, text):
         message = _message_at(text, match)
         severity: Severity = "error" if failed else "note"
@@ -81,6 +83,7 @@ def _scan(text: str, files: list[str], *, failed: bool) -> Iterator[Location]:
             severity = "warning"
         elif _NOTE_PATTERN.match(message):
             severity = "note"
+
         closes_parenthesis = "(" in match[0] and text.startswith(")", match.end())
         yield Location(
             file=files[0] if is_sql else match["file"],

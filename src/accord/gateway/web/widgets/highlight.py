@@ -62,6 +62,7 @@ def _run_pygments(lexer: str, text: str) -> Markup | None:
         "-O",
         _PYGMENTS_OPTIONS,
     ]
+
     if not _pygments_lock.acquire(timeout=_LOCK_TIMEOUT_SECONDS):
         raise TimeoutError
     try:

@@ -78,6 +78,7 @@ def build_history_chart(activity: Activity, period: Period) -> HistoryChart:
     for entry in activity.history:
         if (age := max(0, newest - entry.begin // width)) < len(columns):
             columns[age][entry.outcome] += entry.count
+
     axis_max = _round_up(max(column.total() for column in columns))
     segments = []
     for age, column in enumerate(columns):
@@ -95,6 +96,7 @@ def build_history_chart(activity: Activity, period: Period) -> HistoryChart:
                     height=round(height, 2),
                 )
             )
+
     totals = sum(columns, Counter[RunCategory]())
     return HistoryChart(period=period, segments=segments, axis_max=axis_max, totals=totals)
 

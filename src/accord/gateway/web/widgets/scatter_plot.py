@@ -39,6 +39,7 @@ def build_scatter_plot(tasks: Sequence[TaskSummary]) -> ScatterPlot | None:
     ]
     if len(runs) < _MIN_POINTS:
         return None
+
     first, *_, last = sorted(start for _, start, _ in runs)
     decades = 1 + int(max(_decades_above_min(seconds) for _, _, seconds in runs))
     dots = [
@@ -49,6 +50,7 @@ def build_scatter_plot(tasks: Sequence[TaskSummary]) -> ScatterPlot | None:
         )
         for task, start, seconds in runs
     ]
+
     gridlines = [
         (_MIN_AXIS_SECONDS * 10**decade, _y_percent(decade / decades))
         for decade in range(decades + 1)

@@ -92,9 +92,11 @@ def build_slot_chart(overview: ClusterOverview, user: str, *, admin: bool) -> Sl
         for run in activity.runs
         if run.executor in machines
     ]
+
     counts = Counter[RunCategory]()
     for run in _runs_and_sums(activity):
         counts[run.outcome] += run.count
+
     return SlotChart(
         machines=list(machines.values()),
         bars=sorted(bars, key=lambda bar: _DRAW_ORDER.index(bar.run.outcome)),
@@ -168,9 +170,11 @@ def _column_paths(
         length = run_sum.end - run_sum.begin
         if machine is None or length <= 0:
             continue
+
         free_slots = machine.slots - stacked[run_sum.executor, run_sum.begin]
         height = min(free_slots, max(run_sum.seconds / length, machine.slots / 20))
         stacked[run_sum.executor, run_sum.begin] += height
+
         left = 100 * (1 - (activity.now - run_sum.begin) / ACTIVITY_WINDOW_SECONDS)
         width = 94 * length / ACTIVITY_WINDOW_SECONDS
         bottom = (
@@ -181,6 +185,7 @@ def _column_paths(
         paths[run_sum.outcome].append(
             f"M{left:.2f} {bottom:.2f}h{width:.2f}v{-height * _COLUMN_HEIGHT_FRACTION:.2f}h{-width:.2f}z"
         )
+
     return {kind: "".join(parts) for kind, parts in paths.items()}
 
 
