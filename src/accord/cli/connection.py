@@ -197,6 +197,7 @@ def load_server_settings(
         raise CliError("This node is not a judicator. Run the command on a judicator node.")
     if create and settings.node.authority:
         _wait_for_node(layout)
+
     judicator_config = layout.config_file("judicator")
     if _is_cluster_node(judicator_config):
         settings = load(judicator_config, {}, {})
@@ -213,6 +214,7 @@ def load_server_settings(
             print_progress(
                 f"{missing} yet, so its data are created. For another server, specify --data"
             )
+
     layout.create_dirs()
     return settings
 

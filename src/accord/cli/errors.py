@@ -102,26 +102,31 @@ def report_error(error: Exception) -> int:
             "With single sign-on, run: accord user login"
         )
         return EXIT_FAILURE
+
     if isinstance(error, Unschedulable):
         print_error(
             f"{error.message} It stays queued in case such an executor joins. "
             f"To cancel it: accord cancel {error.document['id']}"
         )
         return EXIT_UNAVAILABLE
+
     if isinstance(error, AccordClientError):
         print_error(error.message)
         return EXIT_UNAVAILABLE if isinstance(error, Unreachable | Unavailable) else EXIT_FAILURE
+
     if isinstance(error, AccordError | BootError | CliError):
         print_error(error.message if isinstance(error, AccordError) else str(error))
         for note in getattr(error, "__notes__", ()):
             print(f"  {escape_unprintable(' '.join(note.split()))}", file=sys.stderr)
         return error.exit_code if isinstance(error, CliError) else EXIT_FAILURE
+
     if isinstance(error, UnicodeDecodeError | UnicodeEncodeError):
         excerpt = error.object[error.start : error.end]  # the text around it may be secret
         print_error(
             f"{excerpt!r} is not valid {error.encoding}. Use UTF-8 for arguments and text files."
         )
         return EXIT_FAILURE
+
     if isinstance(error, OSError):
         print_error(_describe_os_error(error))
         try:
@@ -129,6 +134,7 @@ def report_error(error: Exception) -> int:
         except OSError:  # writing the output is what failed
             _discard_stdout()
         return EXIT_FAILURE
+
     print_error(
         f"Unexpected {type(error).__name__}: {str(error).rstrip('.')}. "
         f"The details are in {_save_traceback(error)}"

@@ -91,6 +91,7 @@ def run_parser(build_app: Callable[[Sequence[str]], typer.Typer], argv: Sequence
             names = list(_list_commands(typer.main.get_command(build_app(()))))
             if advice := suggest_command(argv, names):
                 raise CliError(advice, EXIT_USAGE) from error
+
         if message:  # empty if the help was shown instead
             context = getattr(error, "ctx", None)  # usage errors carry their command
             hint = f" See: {context.command_path} --help" if context else ""

@@ -171,6 +171,7 @@ def sample_config() -> str:
         ),
         '# Sizes and times may have a unit, as in "256M" or "30d".',
     ]
+
     group = ""
     for setting in iter_settings():
         if setting.group != group:

@@ -297,6 +297,7 @@ def fields_from_options(options: Mapping[str, Any]) -> TaskFields:
                 fields.setdefault(_PARENT_KEYS[struct], {}) if struct in _PARENT_KEYS else fields
             )
             parent[field] = value
+
     if (comparator_text := options.get("comparator")) is not None:
         comparator = parse_typed_object("--comparator", comparator_text, _COMPARATOR_TYPES)
         fields.setdefault("redundancy", {})["comparator"] = comparator
@@ -311,9 +312,11 @@ def fields_from_options(options: Mapping[str, Any]) -> TaskFields:
         fields["on_finish"] = url
     if env := secrets_from_environment(options.get("secret_env")):
         fields["env"] = env
+
     fields |= output_check_fields(**{name: options.get(name) for name in _CHECKING_OPTIONS})
     for assignment in options.get("set") or ():
         fields = merge_fields(fields, parse_assignment(assignment))
+
     if (
         "redundancy" in fields
         and not {"min_quorum", "target_replicas"} & fields["redundancy"].keys()
@@ -334,6 +337,7 @@ def output_check_fields(
     """Return the submission fields that define how output is checked. Raises CliError for invalid options."""
     if compare is not None and expected is None and cases is None:
         raise CliError("The expected output is missing. Specify it with --expected.", EXIT_USAGE)
+
     fields: TaskFields = {}
     if expected is not None or compare is not None:
         text = {} if expected is None else {"text": expected.read_bytes()}
@@ -341,6 +345,7 @@ def output_check_fields(
             **parse_typed_object("--compare", compare or "lines", _EXPECTED_OUTPUT_TYPES),
             **text,
         }
+
     if checker is not None:
         if compare is not None:
             raise CliError(
@@ -348,6 +353,7 @@ def output_check_fields(
             )
         text = {} if expected is None else {"text": expected.read_bytes()}
         fields["expected"] = {"type": "program", **_load_checker(checker), **text}
+
     if interactor is not None:
         fields["interactor"] = _load_checker(interactor)
     if cases is not None:

@@ -128,6 +128,7 @@ def move_blobs(
 
     location = BucketLocation.parse(bucket, endpoint)
     settings = load_server_settings(config, data, create=True)
+
     count = 0
     total_bytes = 0
     damaged_count = 0
@@ -148,6 +149,7 @@ def move_blobs(
                 f"Stopped after {count:,} files: {reason}. Fix that, and run this command again."
             )
             raise CliError(message, EXIT_UNAVAILABLE) from error
+
     print(f"Moved {count:,} files of {total_bytes / (1 << 20):,.1f} MiB to {location}")
     if damaged_count:
         raise CliError(f"The store is damaged. {_REPAIR_ADVICE}")
@@ -207,6 +209,7 @@ def backup(
             contents = write(sys.stdout.buffer)
         else:
             file, contents = _write_private_file(file, write)
+
     if file == "-":
         _print_lacks(contents, sys.stderr)
     elif json:
@@ -221,6 +224,7 @@ def backup(
     else:
         print(f"{file} contains {_describe_contents(contents)}")
         _print_lacks(contents, sys.stdout)
+
     if contents.lacks.is_found:
         raise CliError(f"The backup is incomplete, because the store is damaged. {_REPAIR_ADVICE}")
 
@@ -294,17 +298,21 @@ def restore(
             header, contents = service.verify_backup(name, source)
         else:
             settings = load_server_settings(config, data, create=True, new_directory=True)
+
+            # Read the backup twice, so that a damaged one is refused before any data changes.
             if not source.seekable():
                 source = _copy_pipe(source, settings.data, stack)
             start = source.tell()
             header, contents = service.verify_backup(name, source)
             source.seek(start)
+
             if not settings.node.role:
                 stack.enter_context(data_dir_layout(Path(settings.data)).claim())
             store, blobs, proceed = stack.enter_context(open_restore_target(settings, force=force))
             service.restore_backup(name, store, blobs, proceed, source)
             if settings.node.role:
                 _copy_node_records_to_etcd(settings, store)
+
     created = datetime.fromtimestamp(header.created, UTC).isoformat(" ", "seconds")
     if json:
         print_json(
@@ -322,6 +330,7 @@ def restore(
         outcome = f"is {state} and contains" if check else "is restored:"
         print(f"{name} of {created} {outcome} {_describe_contents(contents)}")
         _print_lacks(contents, sys.stdout)
+
     if check and contents.lacks.is_found:
         raise CliError("The backup lacks what is listed above. The rest can be restored.")
 

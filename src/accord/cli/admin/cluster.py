@@ -108,6 +108,7 @@ def init(
     pools = [validate_pool_name(name) for name in pool or ()]
     if pools and tokens is None:
         raise CliError("--pool writes a token file. Name its directory with --tokens.", EXIT_USAGE)
+
     data_dir = Path(load_settings(None, data, {}).data)
     make_private_dir(data_dir)
     authority_dir = data_dir / "node"
@@ -117,6 +118,7 @@ def init(
         # the certificates of another cluster.
         with layout.claim() if layout.run_dir.exists() else nullcontext():
             create_authority(authority_dir, SystemClock().now())
+
     print(
         f"The certificate authority of the cluster is in {authority_dir}. Keep ca.key "
         "secret: it can add any node."
@@ -125,6 +127,7 @@ def init(
         write_token_files(authority_dir, tokens, pools)
         print(f"Its executors and gateways join with the tokens in {tokens}")
         return
+
     data_option = f" --data {data}" if data else ""
     print(f"Start its first judicator: accord node run judicator --node-host HOST{data_option}")
     print(f"Then add more judicators:  accord token create --node judicator{data_option}")
@@ -162,6 +165,7 @@ def up(
     cluster = _open_cluster(directory)
     counts = {"judicator": judicators, "executor": executors, "gateway": gateways}
     is_new_directory = not cluster.directory.exists()
+
     with cluster.lock():
         if cluster.nodes():
             _check_matches_existing(cluster, counts, port)
@@ -180,6 +184,7 @@ def up(
                 config,
                 is_new_directory=is_new_directory,
             )
+
     _print_location(cluster, json=json)
 
 

@@ -161,11 +161,13 @@ def _check_sandbox(settings: Settings, app_checks: Sequence[str]) -> Iterator[Di
     yield from checks
     if any(check.state == "error" for check in checks):
         return
+
     try:
         provider = create_sandbox_provider(settings)
     except SandboxError as error:
         yield Diagnosis("mounts", "error", "are not safe", error.message)
         return
+
     with closing(provider):
         if provider.isolation().level.startswith("bwrap"):  # the others do not use it
             yield _check_native_init()
@@ -175,6 +177,7 @@ def _check_sandbox(settings: Settings, app_checks: Sequence[str]) -> Iterator[Di
         if settings.sandbox.allowed_hosts:
             yield _check_allowed_hosts(provider)
         yield from _check_languages(settings, provider.isolation().level)
+
     for target in app_checks:
         yield from pkgutil.resolve_name(target)(settings)
 

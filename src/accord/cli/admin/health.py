@@ -48,6 +48,7 @@ def status(
         raise CliError(
             f"No server is running in {layout.root}. Specify another directory with --data."
         )
+
     settings = load(existing[0], {}, {})
     faults = call_in_thread(partial(find_node_faults, settings, layout))
     causes = []
@@ -63,9 +64,11 @@ def status(
         f"The {name} {fault}; see {layout.log_file(name)}."
         for name, fault in faults.result().items()
     ]
+
     if causes:
         raise CliError(" ".join(causes))
     print("It works.")
+
     if not local and settings.node.role != "executor":
         calls = map(methodcaller, ("executors", "list_toolchains", "judicators"))
         executors, installations, judicators = _ask(settings, addresses, *calls)

@@ -46,12 +46,14 @@ def install(
             f"There is no program {unknown[0]!r}. Choose from: {', '.join(PROGRAMS)}. "
             f"For a language, run: accord language install {unknown[0]}"
         )
+
     settings = load_settings(config, None, {})
     configured = {
         BWRAP.name: settings.sandbox.bwrap,
         ETCD.name: settings.etcd.program,
         MONGOD.name: settings.mongodb.program,
     }
+
     for name in names or PROGRAMS:
         program = PROGRAMS[name]
         path = ensure_program(program, configured[name], print_progress)

@@ -97,12 +97,14 @@ def print_join_token(
                 EXIT_USAGE,
             )
         validate_pool_name(pool)
+
     settings = _load_judicator_settings(config, data)
     if not (settings.node.role or Credentials(node_directory(settings)).ca_key.exists()):
         raise CliError(
             f"No other machine can join the server in {settings.data}. Start it with accord up --join, or "
             "name another directory with --data. For a new cluster, run accord cluster init."
         )
+
     addresses = _judicator_addresses(settings)
     if owner:
         if role != EXECUTOR:
@@ -117,6 +119,7 @@ def print_join_token(
         )
     text = load_authority(node_directory(settings)).sign_join_token(token)
     make_private_dir(Path(settings.data))
+
     if json:
         print_json(
             {
@@ -232,6 +235,7 @@ def print_nodes(config: Path | None, data: Path | None, *, json: bool) -> None:
             for node in records.nodes()
             if node.certificates
         ]
+
     documents = [
         {
             "name": node.name,

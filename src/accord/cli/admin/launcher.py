@@ -162,6 +162,7 @@ class Launcher:
         # would be reported only after several restarts.
         if not self.settings.node.role:
             check_not_lost(self.layout.root / "store" / "accord.db")
+
         if self.settings.node.role:
             self._obtain_certificate()
         elif self.settings.judicator.join:
@@ -171,6 +172,7 @@ class Launcher:
             self._node_certificate.start()
         if self._stop_requested.is_set():
             return
+
         services = node_services if self.settings.node.role else embedded_services
         self._supervisor = Supervisor(
             services(self.settings, self.layout, self._connect_judicator),
@@ -182,6 +184,7 @@ class Launcher:
         )
         if self._stop_requested.is_set():
             return
+
         self._supervisor.start()
         if not self.settings.node.role and not self._stop_requested.is_set():
             self._import_toolchains()
@@ -437,6 +440,7 @@ def temporary_server(
     from accord.stores.factory import open_store
 
     check_sandbox(load_settings(None, None, overrides))
+
     directory = Path(tempfile.mkdtemp(prefix="accord-"))
     (port,) = find_free_ports(1)
     merged_overrides: dict[str, Mapping[str, Any]] = {
@@ -446,6 +450,7 @@ def temporary_server(
         "executor": {"drain": 1.0, **overrides.get("executor", {})},
     }
     settings = load_settings(None, directory / "data", merged_overrides, ACCEPT_LANDLOCK)
+
     try:
         with ExitStack() as stack:
             # Reserve one uid for each slot, and one below those for the services that drop root.
@@ -453,6 +458,7 @@ def temporary_server(
             uid = stack.enter_context(reserve_uids(settings.executor.first_uid, uid_count))
             executor = replace(settings.executor, first_uid=uid + 1)
             launcher = Launcher(replace(settings, executor=executor))
+
             stack.enter_context(launcher.claim_data_dir())
             with closing(open_store(launcher.settings)) as store:
                 _, secret = create_token(store, LOCAL_USER, Role.ADMIN)

@@ -270,10 +270,12 @@ class LocalCluster:
             "host": host,
             **self.join_settings(role, judicator_addresses),
         }
+
         overrides = {**overrides, "data": str(directory), "node": node}
         settings = _with_unique_metrics_port(
             with_node_defaults(load(config, os.environ, overrides, self._defaults))
         )
+
         DataLayout(directory).create_dirs()
         # Other commands read the file without the lock.
         replace_file(directory / "node.json", dump(settings).encode())
@@ -289,6 +291,7 @@ class LocalCluster:
         """
         stopped = [node for node in nodes if node.boot_process is None]
         self._install_programs(stopped)
+
         self._announce("Starting", stopped)
         started: dict[str, subprocess.Popen[bytes]] = {}
         try:
@@ -300,6 +303,7 @@ class LocalCluster:
         except BaseException:
             self._terminate(list(started.values()))
             raise
+
         for warning in {node.layout.read_isolation_warning() for node in stopped} - {""}:
             self._notify(warning)
         if os.geteuid() == 0 and any(node.role != "executor" for node in stopped):

@@ -283,12 +283,14 @@ def leave(
         raise CliError(
             f"There is no cluster node in {layout.root}. Specify its directory with --data."
         )
+
     if dead is not None and settings.node.role != "judicator":
         raise CliError("Only a judicator can remove another one. Run this on a judicator node.")
     if dead is not None:
         decommission.remove_dead_judicator(settings, dead)
         print(f"{dead} is removed from the cluster")
         return
+
     if boot is None:
         raise CliError(
             f"The node {settings.node.name} does not run. Start it, so that it can leave."

@@ -132,6 +132,7 @@ def up(
         overrides["executor"]["embedded"] = False
     if unsafe_no_sandbox:
         overrides |= NO_SANDBOX_SETTINGS
+
     if context.args:
         extra = run_with_setting_options(
             context.args,
@@ -256,11 +257,13 @@ def _print_startup_info(launcher: Launcher, secret: str, *, json: bool) -> None:
     url = launcher.url
     debug = launcher.debug_url
     external_url = network_url(launcher.settings.gateway)
+
     token = ""
     if launcher.settings.judicator.join:
         from accord.cli.admin.join_tokens import create_executor_join_token
 
         token = create_executor_join_token(launcher.settings)
+
     if json:
         info = {
             "url": url,
@@ -272,6 +275,7 @@ def _print_startup_info(launcher: Launcher, secret: str, *, json: bool) -> None:
         }
         print(json_.dumps(info), flush=True)
         return
+
     print(f"Accord is at {url}", flush=True)
     if read_saved_url() not in (None, url):
         print("Your commands use another server. To use this one: accord config delete url")
@@ -282,12 +286,14 @@ def _print_startup_info(launcher: Launcher, secret: str, *, json: bool) -> None:
             f"  For other clients: export ACCORD_TOKEN={secret}",
             flush=True,
         )
+
     if external_url:
         print(f"For other machines: {external_url}", flush=True)
     if launcher.settings.gateway.tls and not launcher.settings.gateway.certificate:
         from accord.tls.website import self_signed_notice
 
         print(self_signed_notice(launcher.settings), flush=True)
+
     print(f"Data and logs: {data}", flush=True)
     if debug:
         print(f"Debug service: {debug}", flush=True)
@@ -368,17 +374,20 @@ def maintain(
 
     if service not in SERVICE_NAMES:
         raise CliError(f"There is no service {service!r}. Choose from: {', '.join(SERVICE_NAMES)}.")
+
     layout = data_dir_layout(data)
     if not layout.run_dir.is_dir():
         raise CliError(
             f"There is no Accord server in {layout.root}. Specify its directory with --data."
         )
+
     lock = layout.lock(service)
     if not lock.acquire():
         print_progress(
             f"{service} is kept stopped by another command. Waiting for that command to end"
         )
         lock.acquire(wait=True)
+
     try:
         if stop:
             stop_service(layout, service)

@@ -81,6 +81,7 @@ def create(
     """
     if expires is not None and expires <= 0:
         raise CliError("--expires must be more than 0. Leave it out for the default.", EXIT_USAGE)
+
     if node is not None or public is not None or pool is not None:
         from accord.cli.admin.join_tokens import print_join_token
 
@@ -94,6 +95,7 @@ def create(
             node_role, expires, config, data, owner=owner, pool=pool, reusable=reusable, json=json
         )
         return
+
     if user is None:
         raise CliError(
             "The user is missing. Specify one with --user, or a kind of node with --node.",
@@ -101,10 +103,12 @@ def create(
         )
     if reusable:
         raise CliError("A user's token is always reusable. Leave out --reusable.", EXIT_USAGE)
+
     role = role or Role.SUBMITTER
     name = ids.UserName(ids.validate_name(user, "user"))
     with open_server_store(config, data, create=True) as store:
         token_id, secret = create_token(store, name, role, expires, note)
+
     if json:
         print_json({"id": token_id, "user": name, "role": role, "token": secret})
     else:

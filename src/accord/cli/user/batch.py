@@ -160,6 +160,7 @@ def submit(
             EXIT_USAGE,
         )
     reduce_task = batch_params.load_reduce_task(reduce)
+
     if reduce_task is None and reduce_output_files:
         raise CliError(
             "--reduce-output-files needs a reduce task. Specify it with --reduce.", EXIT_USAGE
@@ -172,6 +173,7 @@ def submit(
         ttl=ttl,
         key=options.idempotency_key or new_idempotency_key(),
     )
+
     parameters = parse_parameters(param or ()) or None
     sweep = without_none(parameters=parameters, csv=_read_utf8(csv))
     if template is not None:
@@ -183,9 +185,11 @@ def submit(
             raise CliError(f"{csv} is not valid CSV: {error}.") from error
         batch_params.check_parameters_used(task_template, [*(parameters or {}), *header])
         sweep["template"] = task_template
+
     with connect(url, token) as client:
         batch_fields |= resolve_dependency_ids(client, batch_params.batch_level_fields(options))
         batch = _create_batch(client, file, batch_fields, sweep)
+
         if not json:
             print(batch.id, flush=True)
         elif not wait:

@@ -53,12 +53,14 @@ def _load_program(file_or_command: str, options: TaskOptions) -> dict[str, Any]:
     commands = options.commands
     args = options.args or []
     files = options.files or []
+
     if file_or_command.endswith(".json") and language is None and not _is_command(file_or_command):
         from_file = read_json_object(file_or_command)
         inputs: dict[str, Any] = {**_stdin_field(stdin), **with_files({}, files), **commands}
         from_options = spec(args=args, **inputs)
         _check_not_set(file_or_command, from_file, from_options)
         return from_file | from_options
+
     if commands and not os.path.exists(file_or_command):  # noqa: PTH110  # may be too long for Path
         raise CliError(
             "--compile and --execute need a source file, a directory or a .zip file.", EXIT_USAGE
@@ -70,6 +72,7 @@ def _load_program(file_or_command: str, options: TaskOptions) -> dict[str, Any]:
     ):
         fields = program_fields(file_or_command, language, stdin, args, commands, files=files)
         return spec(**{**fields, "name": ""})
+
     if names_file(file_or_command):
         raise CliError(f"The language of {file_or_command} is unknown. Specify it with --language.")
     inputs = {
@@ -90,6 +93,7 @@ def _files_in_command(command: str, attached: Sequence[Path]) -> Iterator[Path]:
         paths = dict.fromkeys(Path(word) for word in words)
     except ValueError:  # bash accepts quoting that shlex does not
         return
+
     for path in paths:
         is_user_path = path.is_relative_to(Path.home()) or not path.is_absolute()
         if (
@@ -99,6 +103,7 @@ def _files_in_command(command: str, attached: Sequence[Path]) -> Iterator[Path]:
             or not (os.path.isdir(path) or names_file(str(path)))  # noqa: PTH112  # may be too long
         ):
             continue
+
         if path.is_absolute() or ".." in path.parts:
             name = path_in_sandbox(path)
             print_error(f"{path} is not sent. Add --file {path}, and write {name} in the command")

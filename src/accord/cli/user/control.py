@@ -95,6 +95,7 @@ def retry(
         if ":" in reference:  # every group name has a colon, and no id has one
             _replay_group(client, reference, overrides, wait=wait, json=json)
             return
+
         target = find_task_or_batch(client, reference)
         if isinstance(target, Batch):
             batch = client.retry_batch(target.id, **overrides)
@@ -104,9 +105,11 @@ def retry(
             if wait:
                 exit_with_batch_status(client, batch)
             return
+
         task = client.retry(target.id, **overrides)
         if wait:
             task = wait_for_task(client, task.id)
+
     if json:
         print_json(task.raw)
     else:

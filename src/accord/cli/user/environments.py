@@ -83,6 +83,7 @@ def create(
         validate_name(name)  # before a long download
     except Invalid as error:
         raise CliError(error.message, EXIT_USAGE) from error
+
     with connect(url, token) as client:
         if image:
             images.create_image_environment(client, name, image, platform or "")
@@ -101,9 +102,11 @@ def show(
         item = next(iter(client.environments(name)), None)
     if item is None:
         raise CliError(f"You have no environment {name!r}. To see yours: accord env list")
+
     if json:
         print_json(item)
         return
+
     fields = [
         ("name", name),
         ("digest", f"sha256:{item['sha256']}"),

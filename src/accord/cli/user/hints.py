@@ -43,6 +43,7 @@ def suggest_fix(
     """
     if len(errors) > 2 * _MAX_SCANNED_CHARS:  # compilers name the cause first, interpreters last
         errors = f"{errors[:_MAX_SCANNED_CHARS]}\n{errors[-_MAX_SCANNED_CHARS:]}"
+
     if not has_input and _END_OF_INPUT_PATTERN.search(errors):
         return (
             "the program got no input, as it cannot read from the terminal. Pipe the input in, "
@@ -50,6 +51,7 @@ def suggest_fix(
         )
     if advice := _suggest_files(errors, program, sent):
         return advice
+
     if module := _PYTHON_MODULE_PATTERN.search(errors):
         return (
             f"the sandbox has no module {module[1]}. With a server running, install its package: "

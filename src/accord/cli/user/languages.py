@@ -100,6 +100,7 @@ def install(
         raise CliError(
             "--benchmark-libraries cannot be added to --image or --directory.", EXIT_USAGE
         )
+
     requests = []
     for name in names:  # all are checked before the first download
         preset, variant = _parse_name(name)
@@ -113,6 +114,7 @@ def install(
         )
         _check_source(request, name)
         requests.append(request)
+
     with _connect_if_running(url, token) as client:
         for request in requests:
             _install(request, client, keep=url is None, upgrade=upgrade)
@@ -181,10 +183,12 @@ def _install(request: BuildRequest, client: Client | None, *, keep: bool, upgrad
         version = escape_unprintable(on_server[0]["version"])
         print(f"{request.name} is already installed: {version}. To replace it, add --upgrade")
         return
+
     with local_toolchains.open_staging() as staging:
         if keep:
             installed = local_toolchains.list_local_presets().get(request.preset.name)
             check_same_commands(request.preset, installed)
+
         existing = _find_local(request) if may_reuse else None
         local = existing or build_toolchain(request, staging)
         if client:
@@ -194,6 +198,7 @@ def _install(request: BuildRequest, client: Client | None, *, keep: bool, upgrad
         for server in list_registered_servers():
             if server.data_dir:
                 local_toolchains.share_archives(Path(server.data_dir))
+
     toolchain = local.installation.toolchain
     if existing and not client:
         version = escape_unprintable(toolchain.version)
@@ -282,6 +287,7 @@ def delete(
             with suppress(Invalid):  # only built-in languages are known here by their aliases
                 preset, variant = parse_language(name)
                 reference = pin_key(preset.name, variant)
+
             places = []
             if client:
                 with suppress(NotFound):  # it may be only on this machine
@@ -289,9 +295,11 @@ def delete(
                     places.append("the server")
             if url is None and local_toolchains.remove_local(reference):
                 places.append("this machine")
+
             if not places:
                 raise CliError(f"No toolchain {reference} is installed. See: accord language list")
             print(f"Deleted {reference} from {' and '.join(places)}")
+
         if client is None:
             print_progress(
                 "A server that has imported a toolchain keeps it until you delete it there"

@@ -180,8 +180,10 @@ def map_(
             "stdin cannot be both the arguments and the input. Put the input into a file.",
             EXIT_USAGE,
         )
+
     task = build_base_task(command, options)
     source = ArgumentReader(explicit_arguments)
+
     with connect(url, token) as client:
         wait_through_outages(client, reconnect)
         batch_fields = resolve_dependency_ids(client, batch_level_fields(options))
@@ -192,6 +194,7 @@ def map_(
         # Set the dependencies on each task, so that they also apply to tasks that are added later.
         if "after" in batch_fields:
             task["after"] = batch_fields.pop("after")
+
         progress = create_progress_display(clock, quiet=quiet)
         in_flight = InFlightJobs(
             client,
@@ -199,6 +202,7 @@ def map_(
             batch_fields,
             read_archive_checksums(task),
         )
+
         save_outputs = (
             partial(
                 save_requested_files, client, patterns=patterns, output_dir=output_dir, force=force
@@ -207,6 +211,7 @@ def map_(
             else None
         )
         writer = JobOutputWriter(client, tag=tag, progress=progress, save_outputs=save_outputs)
+
         window = jobs or DEFAULT_MAX_IN_FLIGHT
         run = MapRunner(in_flight, writer, clock, window=window, keep_order=keep_order, halt=halt)
         raise Exit(run_or_cancel(run, in_flight, source, progress))

@@ -142,6 +142,7 @@ def run(
             "see: accord config show url"
         )
         raise CliError(message, EXIT_USAGE)
+
     overrides = NO_SANDBOX_SETTINGS if unsafe_no_sandbox else {}
     patterns = options.fields.get("outputs")
     check_download_options(patterns, output_dir, force=force)
@@ -168,6 +169,7 @@ def run(
             if finished is not None:
                 task = finished.task
                 raise finish(task, finished, _report(task, finished, describe_verdict(task)))
+
     with connect(url, token) if has_server else _start_temporary_server(overrides) as client:
         task = client.submit(**resolve_dependency_ids(client, fields))
         wait_through_outages(client, reconnect if has_server else 0)
@@ -297,6 +299,7 @@ def program_fields(
         )
     if file != "-":
         Path(file).stat()  # report a missing file before an unknown language
+
     archive = read_as_zip(Path(file))
     if archive is None:
         language = language or detect_language(file)
@@ -306,6 +309,7 @@ def program_fields(
         raise CliError(
             f"The language of {file} is unknown. Specify it with --language, such as -l python."
         )
+
     fields: dict[str, Any] = {"args": args or (), **(language_fields(language) if language else {})}
     fields |= {"source": read_file_or_stdin(file)} if archive is None else {"archive": archive}
     if commands and archive is None and file != "-":

@@ -150,10 +150,12 @@ class _Builder:
                 "the language with the machine's package manager instead.",
                 EXIT_UNAVAILABLE,
             )
+
         (self._directory / "blobs").mkdir(parents=True)
         image = self._request.image
         toolchain, packages = self._pull_image(image) if image else self._archive_packages()
         shutil.rmtree(self._files, ignore_errors=True)
+
         definition = None if self._preset.name in PRESETS else self._preset
         if definition:  # executors know only the variables of built-in languages
             toolchain = replace(toolchain, env={**definition.env, **toolchain.env})
@@ -164,6 +166,7 @@ class _Builder:
             definition_json=msgspec.json.encode(definition),
         )
         local = LocalToolchain(directory=str(self._directory), installation=installation)
+
         unpacked = self._unpack(local)
         toolchain = complete_toolchain(self._probe(toolchain, unpacked), definition)
         return replace(
@@ -196,6 +199,7 @@ class _Builder:
         path = ":".join(f"{self._mount_point}/{directory}" for directory in recipe.path)
         env = {**self._expand_variables(self._mount_point), "PATH": path}
         image_shell = ""
+
         if request.directory:
             self._report(f"copying {request.directory}")
             shutil.copytree(request.directory, self._files, symlinks=True)
@@ -223,6 +227,7 @@ class _Builder:
             path = ":".join([*(f"/{directory}" for directory in recipe.path), DEFAULT_IMAGE_PATH])
             env = {**self._expand_variables(""), "PATH": path}
             image_shell = "bash"
+
         layers = (self._write_archive(),)
         return Toolchain(
             name=request.name, layers=layers, env=env, image_shell=image_shell
@@ -316,6 +321,7 @@ class _Builder:
         """Return the toolchain with its version, and with the best shell of its image."""
         if toolchain.image_shell and (reason := self._provider.check_images(str(self._directory))):
             raise _not_installed(self._request, "this machine cannot run images", reason.encode())
+
         setup = Toolchains((), Path.home()).attach(toolchain, unpacked)
         env = sandbox_env(setup.env)
         program = _find_main_program(self._preset)
@@ -327,6 +333,7 @@ class _Builder:
             # with this machine's own compiler, which executors may lack.
             lookup = ("/bin/sh", "-c", 'command -v "$0"', program)
             location = run_probe(sandbox, replace(self._preset, probe=lookup), env)[0] or ""
+
         if version is None:
             raise _not_installed(self._request, "`probe` failed", reason.encode())
         if program and not toolchain.image_shell and not location.startswith(self._mount_point):
