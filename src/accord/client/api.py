@@ -252,13 +252,13 @@ class Client(CourseMethods):
         connection breaks.
         """
         first_wait = _SUBMIT_WAIT_SECONDS if timeout is None else min(timeout, _SUBMIT_WAIT_SECONDS)
-        if (
-            cancel_on_disconnect
-        ):  # the submission has an idempotency key, so its wait cancels nothing
+        if cancel_on_disconnect:
+            # The submission has an idempotency key, so its wait cancels nothing.
             first_wait = 0.0
         task = self.submit(source, key=key, wait=first_wait, **options)
         if task.done:
             return task
+
         check_schedulable(task)
         read = self._attach if cancel_on_disconnect else self.get
         remaining = None if timeout is None else timeout - first_wait

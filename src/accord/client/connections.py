@@ -80,12 +80,14 @@ class GatewayPool:
         if isinstance(body, bytes):
             headers["Content-Length"] = str(len(body))
             body = [body]
+
         pool = self._current_pool(
             MAX_IDLE_SECONDS if is_retried else MAX_IDLE_SECONDS_WITHOUT_RETRY
         )
         # A proxy needs the absolute URL, unless it only tunnels TLS.
         is_forwarded = pool.proxy is not None and self._gateway.scheme == "http"
         base = self._gateway._replace(auth=None).url if is_forwarded else self._gateway.path or ""
+
         try:
             response = pool.urlopen(
                 method,

@@ -104,14 +104,17 @@ def detect_target(client: Client, version: str = LOCAL_PYTHON_VERSION) -> Python
     """
     if not re.fullmatch(r"3\.\d+", version):
         raise AccordClientError(f"The version of Python must be like 3.12, not {version!r}.")
+
     try:
         all_executors = [e for e in client.executors(own_pool=True) if not e.raw.get("public")]
     except Forbidden:  # teachers and students see only a summary
         if (python := client.language_details().get("python")) is None:
             return PythonTarget(version, _LOCAL_MACHINE, needs_interpreter=False)
         versions = " ".join(python["executors"].values())
+        # The space and the dot keep 3.1 from matching 3.12.
         is_missing = f" {version}." not in f" {versions}."
         return PythonTarget(version, python["architecture"] or _LOCAL_MACHINE, is_missing)
+
     executors = [
         executor for executor in all_executors if executor.state == "online"
     ] or all_executors
@@ -122,6 +125,7 @@ def detect_target(client: Client, version: str = LOCAL_PYTHON_VERSION) -> Python
         # A task gets a named variant, such as python@pypy, only by asking for that name.
         if re.fullmatch(r"python(@[\d.]+)?", language) and f" {version}." in f" {reported_version}."
     ]
+
     machines = Counter(
         str(executor.raw.get("os", "")).rpartition(" ")[2] for executor in with_version or executors
     )
@@ -150,6 +154,7 @@ def create_environment(
             _LOCAL_MACHINE,
             sys.platform,
         )
+
         if target.needs_interpreter:
             _fetch_python(target, env_dir / ".python", Path(temp_dir, "tools"))
         else:
@@ -158,12 +163,14 @@ def create_environment(
             install_packages(pip_args, env_dir, None if matches_local else target)
         if add_files:
             add_files(env_dir, None if matches_local else target)
+
         if matches_local:  # otherwise each executor compiles the bytecode
             print_step("Compiling the bytecode")
             compiler = [sys.executable, "-m", "compileall", "-qq", "-f", "-j", "0", "-d", "/env"]
             subprocess.run(
                 [*compiler, "--invalidation-mode", "unchecked-hash", env_dir], check=False
             )
+
         _write_archive(env_dir, archive)
         _upload_with_progress(client, archive)
         client.put_environment(name, archive, target.version, interpreter=target.needs_interpreter)

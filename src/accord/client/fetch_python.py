@@ -40,6 +40,7 @@ async def _install(version: str, machine: str, directory: str) -> None:
         platforms=[platform, "noarch"],
         virtual_packages=virtual_packages,
     )
+
     await conda.install(
         packages,
         directory,

@@ -82,6 +82,7 @@ class ImageFiles:
             parts = _check_entry(entry)
             if entry.isreg() and entry.mode & _SET_ID_BITS:
                 self.set_id_files.append("/" + "/".join(parts))
+
             # A whiteout deletes only files of lower layers.
             if parts and parts[-1].startswith(_WHITEOUT_PREFIX):
                 parent = self._resolve(parts[:-1])[0]
@@ -92,6 +93,7 @@ class ImageFiles:
             elif parts:
                 node = entry.linkname if entry.issym() else bool(entry.mode & 0o100)
                 additions.append((parts, {} if entry.isdir() else node))
+
         for parts, added in additions:
             parent = self._resolve(parts[:-1], create=True)[0]
             if not isinstance(parent, dict):

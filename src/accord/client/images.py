@@ -54,8 +54,10 @@ def create_image_environment(client: Client, name: str, reference: str, target: 
             # Delete the download, because resuming it would fail in the same way.
             shutil.rmtree(layout)
             raise
+
         manifest = _decompress_zstd_layers(layout, manifest, config)
         _upload_blobs(client, layout, json.loads(manifest))
+
         variables = (config.get("config") or {}).get("Env") or ()
         path = dict(variable.partition("=")[::2] for variable in variables).get("PATH")
         client.put_image(
@@ -70,6 +72,7 @@ def create_image_environment(client: Client, name: str, reference: str, target: 
             f"The image cannot be kept in {layout}: {error.strerror}. Free some space, or set "
             "XDG_CACHE_HOME to another directory."
         ) from error
+
     shutil.rmtree(layout, ignore_errors=True)
 
 
@@ -92,6 +95,7 @@ def _choose_architectures(client: Client, target: str) -> list[str]:
                 f"The platform must be linux/amd64 or linux/arm64, not {target!r}."
             )
         return [match[1]]
+
     try:
         executors = [
             executor
@@ -106,6 +110,7 @@ def _choose_architectures(client: Client, target: str) -> list[str]:
         systems = [str(executor.raw.get("os", "")) for executor in executors]
     except Forbidden:  # teachers and students see only a summary
         systems = [language["architecture"] for language in client.language_details().values()]
+
     machines = Counter(system.rpartition(" ")[2] for system in systems).most_common()
     known = [_ARCHITECTURES[machine] for machine, _ in machines if machine in _ARCHITECTURES]
     return known or [_ARCHITECTURES.get(platform.machine().lower(), "amd64")]
@@ -132,15 +137,18 @@ def _pull(reference: str, architecture: str, layout: Path) -> None:
     source = reference if reference.startswith(_TRANSPORTS) else f"docker://{reference}"
     if source.startswith(_FILE_TRANSPORTS) and not Path(file := source.split(":")[1]).exists():
         raise AccordClientError(f"There is no file {file}.")
+
     argv = [skopeo, "--override-os", "linux", "--override-arch", architecture]
     if not any(os.access(Path(file).expanduser(), os.F_OK) for file in _POLICY_FILES):
         argv.append("--insecure-policy")  # accepts unsigned images, as the default policy does
     argv += ["copy", "--remove-signatures", "--retry-times", "3"]
     if _LOOPBACK_PATTERN.match(source):
         argv.append("--src-tls-verify=false")
+
     layout.mkdir(mode=0o700, parents=True, exist_ok=True)
     for partial_blob in layout.glob("oci-put-blob*"):
         partial_blob.unlink()
+
     argv += [source, f"oci:{layout}:{_TAG}"]
     if subprocess.run(argv, stdout=_STDERR_FD, check=False).returncode:
         is_file = source != reference and Path(reference).is_file()

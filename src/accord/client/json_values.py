@@ -38,6 +38,7 @@ def to_json_value(value: object, path: FieldPath = ()) -> Any:
     """
     if value is None or type(value) in (int, bool) or (type(value) is str and value.isascii()):
         return value
+
     value = to_builtin(value)
     if isinstance(value, Mapping):
         # A table gives each row all columns, with None where a test case has no value.
@@ -47,6 +48,7 @@ def to_json_value(value: object, path: FieldPath = ()) -> Any:
             for key, item in value.items()
             if item is not None or not is_case
         }
+
     if isinstance(value, os.PathLike):
         value = Path(value).read_bytes() if _is_content(path) else os.fsdecode(value)
     if isinstance(value, bytes):

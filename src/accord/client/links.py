@@ -74,6 +74,7 @@ def check_package_links(root: Path, repository: Path | None) -> set[Path]:
         if real in checked:
             return
         checked.add(real)
+
         for path in directory.iterdir():
             if not ancestors and path.name.startswith(".") and path.is_dir():
                 continue

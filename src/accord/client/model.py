@@ -468,11 +468,13 @@ class Task(StepUsage):
             "memory": f"{self.peak_memory / (1 << 20):.1f} MiB" if self.peak_memory else None,
             "output files": ", ".join(file["name"] for file in self.outputs),
         }
+
         failed_cases = [
             (case.name or case.number, case.verdict, case.feedback and case.feedback.message)
             for case in self.cases
             if case.verdict not in ("ok", None)
         ]
+
         streams = ("compile_stdout", "compile_stderr", "stdout", "stderr")
         return render_html(
             f"Task {self.id}",

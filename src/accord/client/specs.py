@@ -27,6 +27,7 @@ def spec(source: Source | None = None, **options: Unpack[TaskOptions]) -> dict[s
     steps = (_wrap_command(options.get(name)) for name in ("compile", "execute"))
     if isinstance(source, Path) and any(step.get("command") for step in steps):
         source = {path_in_sandbox(source).as_posix(): source}
+
     fields: dict[str, Any] = {"source": _wrap_files(to_builtin(source)), **options}
     archive = _encode_zip(fields.pop("archive", None))
     fields = to_json_value(fields | {"data": _encode_zip(fields.get("data"))})
@@ -35,11 +36,13 @@ def spec(source: Source | None = None, **options: Unpack[TaskOptions]) -> dict[s
         for name, value in fields.items()
         if value or (value is not None and name not in _OMITTED_IF_EMPTY)
     }
+
     if archive is not None:
         zip_field = {"zip": to_json_value(archive, ("source", "zip"))}
         document["source"] = {**document.get("source", {}), **zip_field}
     if "compile" in document:
         document["compile"] = _wrap_command(document["compile"])
+
     step = {name: document.pop(name) for name in ("args", "env") if name in document}
     given = _wrap_command(document.pop("execute", {}))
     if twice := sorted(step.keys() & given.keys()):

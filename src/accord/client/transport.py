@@ -267,13 +267,16 @@ class Transport:
             digest = hasher.hexdigest()
         size = content.seek(0, os.SEEK_END) - origin
         path = f"/api/v1/blobs/{digest}" + ("?temporary=true" if temporary else "")
+
         waited_seconds = 0.0
         previous_offset = -1
         delays = self.retry_delays()
         while (offset := self._upload_offset(path)) is not None:
+            # Only failures without progress use up the retries.
             if offset > previous_offset:
                 delays = self.retry_delays()
             previous_offset = offset
+
             # If only the response was lost, resend the last byte: a range cannot be empty.
             start = max(0, min(offset, size - 1))
             content.seek(origin + start)
