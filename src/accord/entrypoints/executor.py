@@ -56,6 +56,7 @@ def run(
         {"response_timeout": settings.executor.lease / 3} if settings.node.role else {}
     )
     judicator = connect(settings, **timeout_options)
+
     directory = Path(settings.data) / "executor"
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # holds programs and results
     sandbox_provider = create_sandbox_provider(settings)
@@ -73,6 +74,7 @@ def run(
         judicators=_judicators_to_block(settings, stop),
         is_stop_urgent=is_urgent,
     )
+
     executor_settings = settings.executor
     try:
         executor.start()
@@ -94,6 +96,7 @@ def run(
     finally:
         executor.stop()
         judicator.close()
+
     if executor.failure and executor.hung:
         raise Unavailable(executor.failure)
     if executor.failure:

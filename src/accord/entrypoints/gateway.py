@@ -73,6 +73,7 @@ def application() -> Any:
     settings = load(Path(os.environ[CONFIG_ENV_VAR]), {}, {})
     logs.configure("gateway", settings.log_level)
     threading.excepthook = logs.exit_on_thread_error  # uWSGI starts a new worker
+
     judicator = connect(settings, max_idle=_MAX_IDLE_CONNECTIONS)
     app: Any = make_app(judicator, settings, SystemClock(), SystemIds(), APPS)
     if settings.node.role:
@@ -82,11 +83,13 @@ def application() -> Any:
         app = PortRouter(app, debug.port, lambda: _debug_application(settings))
     if settings.gateway.uses_proxy:
         app = partial(send_streams_in_chunks, app)
+
     ports = [settings.gateway.port, *([debug.port] if debug else [])]
     clock = SystemClock()
     reaper = SlowClientReaper(ports, settings.gateway.concurrency, clock)
     BackgroundLoop("reaper", reaper.step, clock).start()
     queue = RequestQueue(settings.gateway.concurrency, settings.gateway.max_open_requests)
+
     gc.freeze()  # objects loaded so far are permanent, and scanning them is slow
     gc.set_threshold(50_000, 20, 100)
     gc.enable()

@@ -119,6 +119,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
     )
     if backends is None:
         return
+
     clock = SystemClock()
     judicator_settings = settings.judicator
     tls = backends.tls
@@ -128,6 +129,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
     assimilators = {**load_assimilators(Path(settings.data) / "assimilated"), WEBHOOK: webhook}
     for create_assimilators in APP_ASSIMILATORS:
         assimilators |= create_assimilators(webhook)
+
     call_metrics = CollectorRegistry()
     is_timed = bool(judicator_settings.metrics_port)  # timing has a cost, so only if it is exported
     judicator = JudicatorService(  # type: ignore[abstract]  # Stub generates the methods
@@ -151,11 +153,13 @@ def run(settings: Settings, stop: threading.Event) -> None:
         assimilators=assimilators,
         apps=[partial(extend, settings) for extend in APPS],
     )
+
     served = judicator.served
     if is_timed:
         served = msgspec.structs.replace(
             served, channel=TimedChannel(served.channel, call_metrics, clock)
         )
+
     security = None
     if tls is not None:
         permissions = Authorizer(
@@ -168,6 +172,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
             judicator.context.executors.get,
         )
         security = ServerTls(tls.credentials.server_context, permissions.channel_for)
+
     servers = []
     if not settings.node.role:  # local services connect through the Unix socket
         servers.append(RpcServer(served, backends.address, clock))
@@ -194,6 +199,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
                 tls.gateways.loop.start()
         for server in servers:
             server.start()
+
         threading.Thread(
             target=_stop_on_restore,
             args=(backends.is_restoring, stop),
@@ -282,6 +288,7 @@ def _open_cluster_backends(settings: Settings, stop: threading.Event) -> _Backen
                     tls,
                     health.node_names,
                 )
+
         stop.wait(_STORE_RETRY_INTERVAL_SECONDS)
     return None
 
