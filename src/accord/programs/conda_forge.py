@@ -103,12 +103,14 @@ async def _solve_and_install(
                 archspec, rattler.Version("1"), rattler.BuildString(platform.machine())
             )
         )
+
     records = await rattler.solve(
         [CHANNEL],
         specs,
         gateway=rattler.Gateway(cache_dir=staging / "index", client=client),
         virtual_packages=system,
     )
+
     if glibc_version:
         megabytes = sum(record.size or 0 for record in records) / 1e6
         os.write(2, f"Downloading {len(records)} packages ({megabytes:.0f} MB).\n".encode())

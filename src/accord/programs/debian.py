@@ -56,6 +56,7 @@ def download_packages(
             f"The package {names[0]} comes from Debian, but this machine has no apt-get. Run the command "
             "on Debian or Ubuntu, or use --image."
         )
+
     root.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="accord-apt-") as directory:
         state = Path(directory)
@@ -64,15 +65,19 @@ def download_packages(
             (state / name / "partial").mkdir(parents=True)
         (state / "status").touch()
         (state / "apt.conf").write_text(_APT_CONFIG.format(state=state), encoding="utf-8")
+
         apt = ("apt-get", "-qq", "-c", state / "apt.conf")
         _run(*apt, "update")
         if with_dependencies:
             _run(*apt, "install", "--download-only", "--", *_BASE_PACKAGES, *names)
         else:
             _run(*apt, "download", "--", *names, directory=state / "archives")
+
         archives = sorted(state.glob("archives/*.deb"))
         for archive in archives:
             shutil.move(archive, root)
+
+    # An archive is named NAME_VERSION_ARCHITECTURE.deb, with the colon of a version's epoch as %3a.
     return ["=".join(unquote(archive.name).split("_")[:2]) for archive in archives]
 
 
