@@ -149,6 +149,7 @@ def _check_csv(options: Mapping[str, Any], output: bytes) -> None:
     reader = csv.reader(
         io.StringIO(without_bom, newline=""), delimiter=options.get("separator", ","), strict=True
     )
+
     try:
         header = next(reader, [])
         if header != columns:
@@ -156,6 +157,7 @@ def _check_csv(options: Mapping[str, Any], output: bytes) -> None:
             raise _FormatViolation(
                 message, "line 1", expected=_format_row(columns), actual=_format_row(header)
             )
+
         for row in reader:
             if row and len(row) != len(columns):
                 fields = "1 field" if len(row) == 1 else f"{len(row)} fields"
@@ -177,6 +179,7 @@ def _check_sequence(options: Mapping[str, Any], output: bytes) -> None:
     text = _decode(output)
     if pattern.groups < 1:
         raise ValueError("The pattern needs a group for the number, such as page(\\d+).")
+
     expected = options.get("start", 1)
     end = options.get("end")
     line_number = 1
@@ -191,6 +194,7 @@ def _check_sequence(options: Mapping[str, Any], output: bytes) -> None:
             message = _describe_sequence_error(number, expected, options.get("start", 1), end)
             raise _FormatViolation(message, location, expected=expected_text, actual=str(number))
         expected += 1
+
     if expected == options.get("start", 1):
         raise _FormatViolation(
             "The output has no number that the pattern finds", expected=str(expected)
