@@ -699,11 +699,13 @@ def load(
     layers = [("the environment", _from_env(env)), ("the command line", overrides)]
     if path is not None:
         layers.insert(0, (str(path), _read_file(path)))
+
     values: dict[str, Any] = {}
     for source, given in layers:
         layer = _parse_quantities(source, _lift_app_tables(given))
         _check_layer(source, layer)
         _merge(values, layer)
+
     for name, table in app_tables().items():
         app_values = values.pop(name, {})
         if msgspec.convert(app_values, table, strict=False) != table():
@@ -712,14 +714,17 @@ def load(
         values["caps"] = msgspec.structs.asdict(DEFAULT_MAX_LIMITS) | values["caps"]
     if "policy" in values:  # an unset jitter must default to DEFAULT_POLICY's
         values["policy"] = {"retry_jitter": DEFAULT_POLICY.retry_jitter} | values["policy"]
+
     with_defaults = copy.deepcopy(dict(defaults))
     _merge(with_defaults, values)
     settings = _derive(msgspec.convert(with_defaults, Settings, strict=False), values)
+
     if settings.judicator.min_isolation not in ISOLATION_LEVELS:
         choices = ", ".join(ISOLATION_LEVELS)
         raise config_error(f"judicator.min_isolation must be one of {choices}.")
     if settings.judicator.socket and not settings.judicator.socket.startswith("/"):
         raise config_error("judicator.socket must be a path that begins with /.")
+
     if settings.gateway.processes < 0:
         raise config_error("gateway.processes must not be negative. Use 0 for the default.")
     for name in ("shutdown_delay", "drain"):
@@ -737,6 +742,7 @@ def load(
                 f"gateway.compat_environments: {entry!r} must be API=NAME, once for each API. The APIs "
                 f"are {', '.join(COMPAT_APIS)}."
             )
+
     if any(
         "@" in prefix.partition("://")[2].split("/")[0] for prefix in settings.judicator.webhooks
     ):
@@ -744,6 +750,7 @@ def load(
             "judicator.webhooks cannot have a user or password. Verify the webhook's signature instead."
         )
     _check_webhook_secret(settings)
+
     if settings.gateway.key and not settings.gateway.certificate:
         raise config_error("gateway.key needs gateway.certificate (--certificate FILE).")
     if (url := settings.gateway.external_url) and not _EXTERNAL_URL_PATTERN.fullmatch(url):
@@ -756,6 +763,7 @@ def load(
             raise config_error(
                 f"gateway.origins: {origin!r} must look like https://editor.example.org."
             )
+
     if not 0 <= settings.audits.sample <= MAX_AUDIT_SAMPLE:
         raise config_error(f"audits.sample must lie between 0 and {MAX_AUDIT_SAMPLE}.")
     _check_node(settings.node)
@@ -785,10 +793,12 @@ def _derive(settings: Settings, given: Mapping[str, Any]) -> Settings:
     node = settings.node
     judicator = settings.judicator
     policy = settings.policy
+
     if node.role and node.name:
         judicator = replace(judicator, name=node.name)
     if "network_allowed" not in given.get("policy", {}):
         policy = replace(policy, network_allowed=settings.sandbox.has_network)
+
     if settings.allows_no_sandbox:
         if "tokens" in given.get("gateway", {}) and not settings.gateway.tokens:
             raise config_error(
@@ -798,6 +808,7 @@ def _derive(settings: Settings, given: Mapping[str, Any]) -> Settings:
         settings = replace(settings, gateway=replace(settings.gateway, tokens=True))
         if not node.role and "min_isolation" not in given.get("judicator", {}):
             judicator = replace(judicator, min_isolation="none")
+
     executor = replace(settings.executor, name=node.name, lease=judicator.lease)
     caps = replace(settings.caps, file=settings.caps.disk)
     return replace(settings, judicator=judicator, executor=executor, caps=caps, policy=policy)
