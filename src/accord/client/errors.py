@@ -13,8 +13,12 @@ def hide_password(url: str) -> str:
     ('https://***@lab:7000/api', 'http://lab')
     """
     credentials, at, rest = url.rpartition("@")
+    if not at:
+        return url
+
     scheme, separator, _ = credentials.partition("://")
-    return f"{scheme + separator if separator else ''}***@{rest}" if at else url
+    prefix = scheme + separator if separator else ""
+    return f"{prefix}***@{rest}"
 
 
 class AccordClientError(Exception):
