@@ -47,9 +47,8 @@ class SlowClientBudget:
         seconds.
         """
         current = gevent.getcurrent()
-        self._greenlets_by_host.setdefault(host, {})[current] = size = (
-            size + CONNECTION_OVERHEAD_BYTES
-        )
+        size += CONNECTION_OVERHEAD_BYTES
+        self._greenlets_by_host.setdefault(host, {})[current] = size
         self._bytes_by_host[host] += size
         self._free_bytes -= size
 

@@ -401,12 +401,8 @@ def _check_end_record(stream: IO[bytes], field: str) -> tuple[int, int]:
 
     # The record has the number of entries at offset 10, then the directory's length and offset.
     count, length, offset = struct.unpack_from("<HLL", tail, record_start + 10)
-    if tail[max(0, record_start - _ZIP64_LOCATOR_BYTES) :].startswith(
-        _ZIP64_LOCATOR_SIGNATURE
-    ) or 0xFFFFFFFF in {
-        length,
-        offset,
-    }:
+    locator_start = max(0, record_start - _ZIP64_LOCATOR_BYTES)
+    if tail[locator_start:].startswith(_ZIP64_LOCATOR_SIGNATURE) or 0xFFFFFFFF in {length, offset}:
         raise Invalid("The archive is in the zip64 format. Make it without zip64.", field=field)
 
     record_offset = size - len(tail) + record_start

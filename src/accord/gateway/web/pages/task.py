@@ -227,7 +227,8 @@ def _output_diffs(task: Task) -> Iterator[tuple[int, SideBySideDiff]]:
             _read_text(stdout, 0, _MAX_DIFF_BYTES),
             *rule,
         )
-        yield from [(0, comparison)] if comparison else []
+        if comparison:
+            yield 0, comparison
 
     for index, case, case_result in _wrong_answer_cases(task, result):
         begin, end = case_result.stdout
