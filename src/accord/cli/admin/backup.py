@@ -141,8 +141,8 @@ def move_blobs(
                     print(f"File {digest} is damaged, and was not moved")
                     damaged_count += 1
                 else:
-                    count = count + 1
-                    total_bytes = total_bytes + size
+                    count += 1
+                    total_bytes += size
         except Unavailable as error:
             reason = str(error.__cause__ or error.message).rstrip(".")
             message = (

@@ -229,9 +229,8 @@ class _Builder:
             image_shell = "bash"
 
         layers = (self._write_archive(),)
-        return Toolchain(
-            name=request.name, layers=layers, env=env, image_shell=image_shell
-        ), packages
+        toolchain = Toolchain(name=request.name, layers=layers, env=env, image_shell=image_shell)
+        return toolchain, packages
 
     def _expand_variables(self, root: str) -> dict[str, str]:
         variables = {**self._preset.install.env, **self._request.libraries.env}.items()
