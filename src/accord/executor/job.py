@@ -114,6 +114,7 @@ class Job:
         """The judicator's order to run this replica. None if the job is a result that was restored from
         disk, or was cancelled before that order arrived.
         """
+
         self.resources = Resources(1, 0)
         """The slots and memory that the job occupies."""
         self.since = 0.0
@@ -122,10 +123,12 @@ class Job:
         """The slot's activity that is running the job, if any."""
         self.borrowers: list[SlotActivity] = []
         """The other slots that run the job's test cases."""
+
         self.phase: Phase | None = None
         self.unsent_phase: Phase | None = None
         """The job's latest phase, such as compiling; None once a judicator has received it."""
         self.has_sent_phase = False
+
         self.streams: dict[str, StreamMirror] = {}
         self.acknowledged_bytes: dict[str, int] = {}
         """How much live output a judicator has received, by stream."""
@@ -135,16 +138,19 @@ class Job:
             assignment.task.spec.execute.live or assignment.task.spec.live_input
         )
         """True if someone is waiting for the job's progress and live output."""
+
         self.finished: FinishedReplica | None = None
         self.spooled: SpoolEntry | None = None
         self.uploaded_at: float | None = None
         self.is_cancelled = False
         """True if the job was cancelled while its outputs waited for their upload."""
+
         self.no_space_since: float | None = None
         """When (monotonic) the store first had no room for the job's outputs."""
         self.upload_at = 0.0
         """The earliest time (monotonic) for the next attempt to upload the job's outputs."""
         self.transfer_timer = TransferTimer()
+
         self.refusals = 0
         self.retry_at = 0.0
 

@@ -93,6 +93,7 @@ class TransferWindow:
         with self._lock:
             size = self._acquire(wanted)
             delivered_before = self._delivered_bytes
+
         started_at = self._clock.monotonic()
         try:
             yield size

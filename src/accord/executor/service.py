@@ -121,6 +121,7 @@ class ExecutorService:
         self._delivery_timeout = delivery_timeout
         self._reconnect = reconnect
         self._judicators = judicators
+
         resources = measure_capacity(settings, is_standalone=not settings.node.role)
         self._slots = resources.slots
         self._sender = BlobSender(judicator, clock, ids)
@@ -128,17 +129,20 @@ class ExecutorService:
         self._jobs = JobTable(clock, resources, lambda: self._spool.is_full)
         self.metrics_registry = self._jobs.metrics_registry
         self.metrics_registry.register(SampleCollector(self._read_samples))
+
         self._directory_lock = host_info.DirectoryLock(data)
         self._lifecycle_lock = threading.Lock()
         self._threads: list[threading.Thread] = []
         self._report_loop: ReportLoop | None = None
         self._gate = ExposureGate(clock, board)
+
         self._stopped = False
         self._drain_deadline = math.inf
         self._is_stop_urgent = is_stop_urgent
         self._terminated = threading.Event()
         self._failure: str | None = None
         self._hung = False
+
         self._caches: Sequence[CacheIndex | EnvironmentCache] = ()
         self._container_support = ContainerSupport(None)
         self.kernel: ExecutorKernel | None = None
@@ -240,10 +244,12 @@ class ExecutorService:
         self._warn_of_little_memory()
         no_route_reason = self._check_allowed_hosts()
         has_route = bool(self._settings.sandbox.allowed_hosts) and not no_route_reason
+
         no_images_reason = self._sandbox_provider.check_images(str(self._data / "environments"))
         container_trial = call_in_thread(lambda: self._check_containers(no_images_reason))
         self._toolchains.probe(self._sandbox_provider, self._slots)
         self._container_support = container_trial.result()
+
         info = host_info.executor_info(
             self._settings.executor,
             self._jobs.machine,
@@ -258,10 +264,12 @@ class ExecutorService:
             container_features=self._container_support.list_features(has_route=has_route),
             no_images_reason=no_images_reason,
         )
+
         self._jobs.set_disk_space(info.disk)
         self._jobs.restore(self._spool.restore())
         self._jobs.start_reporting(info, self._settings.executor, self._ids.jitter, measure_load)
         self._start_threads()
+
         _log.info(
             "The executor is ready",
             extra={
@@ -338,6 +346,7 @@ class ExecutorService:
         settings = self._settings.executor
         provider = self._sandbox_provider
         clock = self._clock
+
         ledger = CacheIndex(self._data / "cache", settings.cache_bytes)
         calls = SingleFlight(clock)
         cache = DiskCache(self._data / "cache", settings.cache_bytes, ledger)
@@ -353,10 +362,12 @@ class ExecutorService:
             toolchains_dir=find_toolchains_dir(),
         )
         self._caches = ledger, environments
+
         containers = None
         if (runtime := self._container_support.runtime) is not None:
             containers = Containers(self._settings, runtime, provider, inputs, clock, environments)
             self._caches = *self._caches, containers.images
+
         self.kernel = ExecutorKernel(
             info=info,
             inputs=inputs,
@@ -383,6 +394,7 @@ class ExecutorService:
         self._workers.configure(
             WorkerSetup(self._settings, self._data, self._toolchains, self._slots)
         )
+
         slot_parts = SlotParts(
             jobs=self._jobs,
             launcher=self._workers,
@@ -391,10 +403,12 @@ class ExecutorService:
             gate=self._gate,
             on_no_slots=self._on_no_slots,
         )
+
         watchdog = Watchdog(self._clock, settings.lease, self._reconnect, self._on_hang)
         handler = ResponseHandler(self._jobs, self._spool.remove, self._fail)
         self._report_loop = ReportLoop(self._jobs, handler, self._judicator, watchdog)
         uploader = Uploader(self._sender, self._jobs, self._spool, self._clock)
+
         for number in range(self._slots):
             self._start_thread(f"slot-{number}", Slot(number, slot_parts).run)
         for number in range(REPORT_THREADS):
@@ -472,13 +486,16 @@ class ExecutorService:
         if not self.drain(self._count_grace_seconds()):
             self._jobs.stop_all()
             self._jobs.wait_for_runs(KILL_TIMEOUT_SECONDS)
+
         delivered = not self._failure and self._jobs.wait_for_delivery(self._delivery_timeout)
         self._jobs.close()
         self._gate.close()
+
         if self._hung:
             self._reconnect()  # abort the calls in flight
         elif self._report_loop is not None:
             self._report_loop.send_final_report()
+
         join_timeout = (
             HUNG_JOIN_TIMEOUT_SECONDS
             if self._hung
@@ -486,6 +503,7 @@ class ExecutorService:
         )
         for thread in self._threads:
             thread.join(join_timeout)
+
         still_alive = [thread.name for thread in self._threads if thread.is_alive()]
         _log.info(
             "The executor has stopped",

@@ -288,6 +288,7 @@ class Toolchains:
                     continue
                 preset = self._presets[name]
                 canary = create_canary(preset, preset.canary or preset.sample)
+
             if canary and (reason := self._run_canary(name, canary, provider, slot, stop)):
                 return f"A correct {name} program fails on the executor. Repair its toolchain: {reason}"
         return ""
@@ -498,10 +499,12 @@ def add_runtime_flags(
     heap = limits.memory * 3 // 4 // MIB
     stack = min(limits.memory // 8, _MAX_STACK_BYTES) // MIB
     name = argv[0].rpartition("/")[2]
+
     if name == "java" and not any("RAMPercentage" in arg for arg in argv):
         if "-XX:+UseSerialGC" in argv:  # other collectors need more memory beside the heap
             heap = max(heap, (limits.memory - max(_JVM_OVERHEAD_BYTES, limits.memory // 8)) // MIB)
         return (argv[0], f"-Xmx{heap}m", _JAVA_YOUNG_FLAG, f"-Xss{stack}m", *argv[1:])
+
     if name == "javac":
         return (
             argv[0],
@@ -509,10 +512,12 @@ def add_runtime_flags(
             *(f"-J{flag}" for flag in _JAVA_STARTUP_FLAGS),
             *argv[1:],
         )
+
     if name == "node":
         flags = [f"--max-old-space-size={heap}", f"--stack-size={stack * 1000}"]
         flags += [f"--require={recorder_dir}/output.js"] if recorder_dir else []
         return (argv[0], *flags, *argv[1:])
+
     if name == "ruby" and recorder_dir:
         return (argv[0], f"-r{recorder_dir}/output.rb", *argv[1:])
     if name == "perl":

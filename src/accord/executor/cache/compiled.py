@@ -135,6 +135,7 @@ class CompileCache:
         has_external_state = spec.network or any(m.writable for m in mounts)  # the output may vary
         if spec.compile is None or not self._cache.max_item_bytes or has_external_state:
             return None
+
         key_fields = {
             "format": _FORMAT_VERSION,
             "accord": __version__,
@@ -150,6 +151,7 @@ class CompileCache:
             "files": self._toolchains.identify_files(spec, fresh=fresh),
             "disk": disk_bytes,
         }
+
         encoded = msgspec.msgpack.encode(key_fields, order="deterministic")
         name = "compile-" + hashlib.sha256(encoded).hexdigest()
         with self._lock:

@@ -260,6 +260,7 @@ class EnvironmentCache:
         self.reserve_factor = 1
         """The factor by which the disk space that unpacking leaves free is multiplied."""
         self.used = DiskAmount()
+
         self._toolchains_dir = toolchains_dir
         self._files = files or LayerFiles()
         self._layers_dir = directory / "layers"
@@ -270,10 +271,12 @@ class EnvironmentCache:
         self._provider = provider
         self._inputs = inputs
         self._owner = first_uid + SETUP_SLOT if os.geteuid() == 0 else 0
+
         self._singleflight = SingleFlight(clock)
         self._unpack_permits = Permits(clock)
         self._check_permits = Permits(clock)
         """Cached layers have their own permits, so that slow archives of others cannot hold them up."""
+
         self._lock = threading.Lock()
         self._layers: OrderedDict[str, CachedLayer] = OrderedDict()
         """The unpacked layers by key, the most recently used last."""
@@ -347,6 +350,7 @@ class EnvironmentCache:
             source=source, unpacker=unpacker, slot=slot, keys=self._list_keys(source)
         )
         is_cached = all(key in self._layers for key in job.keys)
+
         try:
             with nullcontext() if is_cached else source.admit(stop):
                 self._charge_all(job)
@@ -359,6 +363,7 @@ class EnvironmentCache:
             raise
         finally:
             self._acquisitions.discard(job)
+
         if requested.image is None:
             return Mount(source=str(job.held[0].path), target=mount.target)
         names = tuple(job.held[index].path.name for index in sorted(job.held))

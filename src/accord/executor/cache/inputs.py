@@ -116,6 +116,7 @@ class InputFetcher:
                 raise DamagedInput
             yield content.inline
             return
+
         if pack is not None and content in pack:
             try:
                 yield from pack.chunks(content)
@@ -126,10 +127,12 @@ class InputFetcher:
                         self._cache.drop(f"blob-{digest}")
                 raise
             return
+
         fd = self._open_cached(content, stop)
         if fd is None:
             yield from self.download(content, stop)
             return
+
         try:
             for chunk in read_fd_chunks(fd):
                 if stop.is_set():

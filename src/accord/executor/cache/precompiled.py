@@ -130,6 +130,7 @@ class LibraryCache:
             or not self.mounts
         ):
             return None
+
         matches = re.findall(library.flags_pattern, command_line) if library.flags_pattern else []
         flags = sorted({flag[:2]: flag for flag in matches}.values())
         key = msgspec.json.encode(
@@ -143,12 +144,16 @@ class LibraryCache:
             )
         )
         directory = self._directory / hashlib.sha256(key).hexdigest()
+
         if not _is_up_to_date(directory):
             self._request_build(LibraryRequest(directory.name, preset, flags, toolchain), stop)
             if not _is_up_to_date(directory):
                 return None
+        # An empty directory means that the build succeeded, but had nothing to precompile.
         if not any(directory.iterdir()):
             return None
+
+        # Eviction reads the modification time as the time of the last use.
         os.utime(directory, (self._clock.now(),) * 2)
         (mount,) = self.mounts
         return f"{mount.target or mount.source}/{directory.name}"
@@ -202,15 +207,18 @@ class LibraryCache:
             "Precompiling a library",
             extra={"action": "library_build_started", "library": directory.name},
         )
+
         output = bytearray()
         env = sandbox_env(toolchain.env, {"HOME": "/tmp"})  # noqa: S108 - in the sandbox
         script = preset.library.build_script if preset.library else ""
         command = Command(
             argv=("bash", "-c", script, "make", *flags), env=env, limits=_BUILD_LIMITS
         )
+
         staging = directory.with_suffix(".new")
         for leftover in (staging, directory):
             shutil.rmtree(leftover, ignore_errors=True)
+
         try:
             sandbox = self._provider.open(SETUP_SLOT, _BUILD_LIMITS.disk, toolchain.mounts)
             try:
@@ -233,6 +241,7 @@ class LibraryCache:
             shutil.rmtree(staging, ignore_errors=True)
             if disk.is_full_error(error):  # a full disk is temporary, so a later run tries again
                 return
+
         if not stop.is_set():  # after a stop, the next run retries
             self._failed.add(directory.name)
             reason = output[-1000:].decode(errors="replace")

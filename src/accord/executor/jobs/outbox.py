@@ -76,6 +76,7 @@ class Outbox:
         self._jobs.hand_back_stale()
         jobs = self._jobs.outgoing.values()
         self._expire_uploads(now)
+
         results = (
             j.finished
             for j in jobs
@@ -93,6 +94,7 @@ class Outbox:
             if not j.is_ready_to_report and j.phase_due_at <= now
         )
         chunks = (c for j in running if j.next_output_at <= now for c in _unsent_chunks(j))
+
         self._collected_bytes = 0
         return ReportContent(
             finished=self._take(

@@ -57,6 +57,7 @@ class Reporter:
         self.is_disk_full = False
         self.last_response_at = -math.inf
         """When the last response arrived, by the monotonic clock."""
+
         self._jobs = jobs
         self._outbox = outbox
         self._max_wait = min(settings.poll, settings.lease / 3)
@@ -64,12 +65,14 @@ class Reporter:
         self._jitter = jitter
         self._read_load = read_load
         self._backoff = Backoff(jitter)
+
         self._sequence = 0
         self._last_response = 0
         self._latest: Report | None = None
         """The most recent report, while it is in flight."""
         self._sent_at = 0.0
         self._consecutive_failures = 0
+
         self._not_before = 0.0
         self._busy_until = 0.0
         self._offer_at = 0.0
@@ -142,12 +145,14 @@ class Reporter:
         """Return the next report. Pass its outcome to ``handle_response`` or ``handle_error``."""
         now = self._sent_at = self._clock.monotonic()
         content = self._outbox.collect()
+
         must_list = now >= self._list_at
         if must_list:
             self._list_at = now + HELD_REPLICAS_INTERVAL_SECONDS * (0.5 + self._jitter())
         must_list_waits = now >= self._list_waits_at
         if must_list_waits:
             self._list_waits_at = now + TRANSFER_WAITS_INTERVAL_SECONDS
+
         self._sequence += 1
         self._latest = Report(
             executor=self.info.name,
@@ -184,20 +189,24 @@ class Reporter:
         now = self.last_response_at = self._clock.monotonic()
         if not self._end_report(report):
             return
+
         round_trip = now - self._sent_at - response.held_seconds
         self._jobs.demand.prefetch.record_round_trip(round_trip)
         self._outbox.record_delivery(round_trip)
         self._backoff.reset()
         self._consecutive_failures = 0
+
         self._last_response = response.number
         self._busy_until = now + BUSY_DELAY_SECONDS
         self._offer_at = now + ASSIGNED_DELAY_SECONDS if response.assign else 0.0
         if response.needs_held_replicas:
             self._list_at = self._busy_until = 0.0
+
         # If the executor's description changed during the call, it must still send the new one.
         if report.hello is self.info:
             self.is_registered = True
             self._jobs.wake.observers()
+
         self._jobs.assign(response.assign)
         self._jobs.cancel(response.cancel, self.info.registration)
         self._jobs.follow(response.followed)

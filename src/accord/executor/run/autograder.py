@@ -59,6 +59,7 @@ def run_autograder(run: Run, pack: CasePackRef, metadata: Content, outputs: Outp
     with _open_container(run, refusals.add) as container:
         _write_inputs(run, container, metadata)
         command_result, files = _execute(run, container)
+
     note_interruption(run, command_result)
     step = step_result(command_result, ())
     verdict = verdict_of(command_result, Verdict.RUNTIME_ERROR)
@@ -68,6 +69,7 @@ def run_autograder(run: Run, pack: CasePackRef, metadata: Content, outputs: Outp
         notes += b"Accord: a process was stopped at the memory limit.\n"
     if notes:
         files[autograder.LOG_FILE] += b"\n" + notes
+
     result = Result(
         verdict=Verdict.RUNTIME_ERROR if verdict is Verdict.OK else verdict,
         execute=step,
@@ -77,6 +79,7 @@ def run_autograder(run: Run, pack: CasePackRef, metadata: Content, outputs: Outp
             for name, data in files.items()
         },
     )
+
     try:
         results = _read_results(files, step, verdict)
     except ValueError as error:
@@ -102,11 +105,13 @@ def _open_container(run: Run, on_refusal: Callable[[Refused], None]) -> Iterator
     context = run.context
     if context.containers is None or spec.environment is None:
         raise Invalid("An autograder needs a server, and an image.")
+
     runtime, image = context.containers.acquire(spec.environment, task.user)
     if runtime.is_single_user and not spec.requires.allow_single_user:
         raise SandboxError("The autograder needs a range of uids, and this executor has none.")
     if spec.network and not context.settings.allowed_hosts:
         raise SandboxError("The autograder needs the network, and this executor allows no hosts.")
+
     cores = sorted(os.sched_getaffinity(0))
     first_core = run.slot * run.cpu_count % len(cores)
     limits = spec.execute.limits
@@ -115,12 +120,14 @@ def _open_container(run: Run, on_refusal: Callable[[Refused], None]) -> Iterator
         memory_bytes=limits.memory,
         disk_bytes=limits.disk,
         processes=limits.processes,
+        # The list is doubled so that the slice can wrap around to the first core.
         cores=(2 * cores)[first_core : first_core + run.cpu_count],
         image=image,
         mounts=context.settings.mounts,
         is_confidential=run.is_confidential,
         has_network=spec.network,
     )
+
     with contextlib.ExitStack() as stack:
         container = Container(runtime, container_spec, context.clock)
         stack.callback(container.close)
@@ -140,6 +147,7 @@ def _write_inputs(run: Run, container: Container, metadata: Content) -> None:
     max_bytes = min(settings.max_archive_bytes, spec.execute.limits.disk)
     if sum(content.size for content in source.files.values()) > spec.execute.limits.disk:
         raise Invalid("The task's files are larger than its disk limit.", field="limits.disk")
+
     try:
         container.request(
             "prepare",
@@ -185,6 +193,7 @@ def _execute(run: Run, container: Container) -> tuple[CommandResult, dict[str, b
     image = task.spec.image
     shell = "bash" if image and "bash" in image.commands else "sh"
     env = {**_DEFAULT_ENV, **(image.env if image else {}), "ACCORD_TASK": task.id}
+
     run.raise_if_stopped()
     run.enter_phase(Phase.RUNNING)
     run.started = True

@@ -137,6 +137,7 @@ def judge(
         overtime=overtime,
         watchdog=spec.interactor.watchdog if spec.interactor else None,
     )
+
     interactor_output = None
     if function_tests.has_function_tests(spec):
         step, check = _run_function_test(run, runner, spec, checker, execute, mode)
@@ -154,6 +155,7 @@ def judge(
         ) as stdin:
             step, verdict = execute(spec.execute, stdin=stdin)
         check = checks.check_exit_code(step, verdict, exit_code)
+
     files, dropped = runner.collect(outputs)
     requested = checks.plan_checks(spec, points)
     if (
@@ -170,6 +172,7 @@ def judge(
                 raise
             message = f"The output of test case {hidden_index + 1} could not be checked."
             raise type(error)(message) from error  # the checker's message may leak hidden data
+
     result = Result(
         verdict=check.verdict,
         feedback=check.feedback,
@@ -190,6 +193,7 @@ def _run_function_test(
 ) -> tuple[StepResult, CheckResult]:
     """Run the program with its function test. Raises Invalid if it is not in Python."""
     function_tests.check_program(spec)  # a problem's tests are not known when a task is submitted
+
     runtime_dir = run.context.sandbox_provider.recorder_dir
     files = {}
     if not runtime_dir:  # a sandbox without mounts, which cannot read Accord's installation
@@ -200,12 +204,14 @@ def _run_function_test(
         }
     for path, data in files.items():
         runner.sandbox.write(path, [data])
+
     if mode.mode != "plain":
         step = function_tests.program_step(spec, runtime_dir)
         tester = function_tests.tester_spec(spec, runtime_dir, mode)
         return checker.run_function_test(
             spec, tester, files, lambda pipes: execute(step, pipes=pipes)
         )
+
     for path, content in function_tests.list_unisolated_files(spec).items():
         runner.sandbox.write(path, run.read(content))
     step = function_tests.unisolated_step(spec, runtime_dir, mode)
@@ -367,6 +373,7 @@ def _run_passes(
             previous = result
             result, check = run_pass(replace(spec, execute=replace(spec.execute, stdin=stdin)))
             result = _with_peak_usage(result, previous)
+
         if result.verdict is Verdict.OK and plan.score_rules:
             errors = (find_score_error(rule, check) for rule in plan.score_rules[index])
             if error := next(filter(None, errors), ""):
@@ -375,6 +382,7 @@ def _run_passes(
     except BaseException:
         outputs.discard()
         raise
+
     if is_hidden:
         outputs.discard()
         result = replace(result, output_files={}, dropped_output_files=())
@@ -456,12 +464,14 @@ def load_cases(run: Run) -> CasePlan:
     pack_ref = spec.case_pack
     if pack_ref is None:
         return CasePlan(spec=spec)
+
     run.pack = run.context.inputs.open_pack(pack_ref.content, run.control.stop)
     tests = run.pack.tests
     hidden_indexes: frozenset[int] = frozenset()
     problem = spec.problem
     if problem:
         hidden_indexes = frozenset(range(pack_ref.case_count)) - sample_indexes(tests)
+
     spec = expand_spec(spec, tests)
     return CasePlan(
         spec=spec,

@@ -104,11 +104,13 @@ def run_cases(run: Run, outputs: Outputs) -> Result:
         compiled = compiled and outputs.with_streams(compiled, COMPILE_PREFIX)
         if verdict is not Verdict.OK:
             return Result(verdict=verdict, compile=compiled, points=0.0 if plan.test_set else None)
+
         is_switching = plan.first_confidential != NO_CASE_CUTOFF and not run.is_confidential
         if _needs_snapshot(plan) or (is_switching and plan.spec.compile):
             snapshot = run.directory / "prepared"
             runner.save_snapshot(snapshot)
             plan = replace(plan, snapshot=snapshot)
+
         merger = CaseMerger(run, plan, outputs)
         queue = CaseQueue(run, plan, merger)
         run.started = True
@@ -118,9 +120,11 @@ def run_cases(run: Run, outputs: Outputs) -> Result:
             _switch_to_confidential(run, runner)
             queue.release_held_cases()
             _run_released_cases(run, runner, plan, queue)
+
     merger.discard_unmerged()
     for path in filter(None, (plan.snapshot, *run.directory.glob(f"{CHECKER_SNAPSHOT_PREFIX}*"))):
         path.unlink(missing_ok=True)
+
     if queue.failure is not None:
         raise RunFailed(queue.failure)
     run.raise_if_stopped()
@@ -370,6 +374,7 @@ class CaseMerger:
         self._outputs = outputs
         self._streams = outputs.open_streams()
         self._lock = threading.Lock()
+
         cases = plan.spec.cases
         self._scorer = Scorer(plan.groups, cases, stop_at_failure=plan.spec.stop_at_failure)
         # Submitters who repeat a test case of their own want to see it run again.
@@ -377,6 +382,7 @@ class CaseMerger:
             find_identical_cases(plan.spec) if plan.is_problem else [[n] for n in range(len(cases))]
         )
         """For each test case, the indexes of all identical test cases, which share one run."""
+
         self.merged_end = 0
         """The index after the last merged test case."""
         self._unmerged: dict[int, CaseOutcome] = {}
@@ -389,10 +395,12 @@ class CaseMerger:
         """
         self._aggregator_feedback: Feedback | None = None
         """Why the aggregator failed, if it did."""
+
         self._results: list[CaseResult] = []
         self._steps: list[StepResult] = []
         self._output_files: dict[str, Content] = {}
         self._dropped_paths: list[str] = []
+
         self._wall_seconds = 0.0
         self._timeout_count = 0
         self._has_passed = False
@@ -480,16 +488,19 @@ class CaseMerger:
         tests = self._plan.test_set
         streams = map(self._outputs.finish_stream, STREAM_NAMES)
         stdout, stderr = streams
+
         verdict, points, _ = self._scorer.grade
         if self._aggregator_feedback:
             verdict = Verdict.WRONG_ANSWER
             points = 0.0
         result = combine_case_results(compiled, results, self._steps, stdout, stderr, verdict)
+
         if self._is_cut_short:
             result = add_note(result, MAX_TIMEOUTS_CHECK, MAX_TIMEOUTS_MESSAGE)
         # Problems and groups have their own rules for scores, and may allow any.
         if self._score_warning and not (self._plan.is_problem or self._plan.groups):
             result = add_note(result, SCORE_RANGE_CHECK, self._score_warning)
+
         if len(results) > MAX_INLINE_CASES:
             file = self._outputs.save_file("cases", [encode_case_results(results)])
             result = spill_case_results(result, results, file, self._kept_samples)
@@ -515,9 +526,11 @@ class CaseMerger:
                     merged.append(chunk)
             ranges[name] = start, merged.size
         self._merge_output_files(outcome)
+
         case = make_case_result(outcome.result, share, **ranges, runs=outcome.runs)
         follows_skip = outcome.index != len(self._results)
         self._results.append(replace(case, index=outcome.index) if follows_skip else case)
+
         if (first := self.identical_cases[outcome.index][0]) in self._timed:
             step = replace(step, wall_time=0.0, cpu_time=0.0, bytes_written=0)
         self._timed.add(first)
@@ -537,15 +550,18 @@ class CaseMerger:
         )
         if not entries:
             return
+
         name_bytes_left = MAX_OUTPUT_NAME_BYTES - sum(
             len(path.encode(errors="replace")) for path in (*files, *dropped)
         )
         size = sum(content.size for content in files.values())
+
         for case_path, content in entries:
             path = f"{outcome.index + 1}/{case_path}"
             name_bytes_left -= len(path.encode(errors="replace"))
             if name_bytes_left < 0:
                 return
+
             if (
                 content is None
                 or len(files) >= self._settings.max_output_files
@@ -553,6 +569,7 @@ class CaseMerger:
             ):
                 dropped.append(path)
                 continue
+
             files[path] = content
             size += content.size
             if (file := outcome.file_paths.get(content.digest)) is not None:

@@ -44,6 +44,7 @@ def run_checker(run: Run, request: CheckerRequest, *, keep_prepared: bool) -> Ch
         spec = msgspec.structs.replace(spec, toolchain=toolchains.get(spec.language or ""))
     outputs = Outputs(run, f"checker-{slot}-")
     snapshot = _snapshot_path(run, request) if keep_prepared else None
+
     try:
         with ProgramRunner(
             run, spec, slot=slot, mounts=request.mounts, preload=request.preload
@@ -52,9 +53,11 @@ def run_checker(run: Run, request: CheckerRequest, *, keep_prepared: bool) -> Ch
             if verdict is not Verdict.OK:
                 stderr = _read_start(outputs, "compile_stderr")
                 return CheckerOutput(verdict=verdict, step=None, stdout=b"", stderr=stderr)
+
             for path, chunks in request.files.items():
                 run.raise_if_stopped()
                 runner.sandbox.write(path, chunks())
+
             with _open_stdin(run, runner, request) as stdin:
                 step, verdict = runner.execute(
                     spec.execute,

@@ -98,6 +98,7 @@ def _classify_error(error: Exception) -> tuple[ErrorClass, str]:
         return ErrorClass.DAMAGED_INPUT, error.message
     if isinstance(error, MemoryError):
         return ErrorClass.RESOURCE_FAIL, "The executor has too little memory."
+
     resource_error = next(
         (
             e
@@ -111,6 +112,7 @@ def _classify_error(error: Exception) -> tuple[ErrorClass, str]:
             ErrorClass.RESOURCE_FAIL,
             f"The executor ran out of a resource: {resource_error.strerror}.",
         )
+
     if isinstance(error, NotFound):
         return ErrorClass.DAMAGED_INPUT, DamagedInput().message
     if isinstance(error, Stopped):

@@ -85,6 +85,7 @@ def run_interaction(
             to_interactor.drain()
 
         pool.submit(drain_after_interactor)
+
         step = StepResult()
         verdict = Verdict.OK
         try:
@@ -98,6 +99,7 @@ def run_interaction(
         finally:
             to_interactor.close_write_end()
             to_program.drain()
+
         return InteractionResult(
             step=step,
             verdict=verdict,

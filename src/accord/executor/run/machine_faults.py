@@ -57,6 +57,7 @@ def note_interruption(run: Run, result: CommandResult, *messages: OutputCapture)
     # With hidden test cases, a message about a killed child counts only if the program failed.
     # Otherwise a student who always prints "Killed" would get another try after each wrong answer.
     is_credible = result.exit_code != 0 or not has_hidden_cases(run.assignment.task)
+
     if result.disturbed_seconds >= _MIN_INTERRUPTION_SECONDS:
         run.interruption = "The machine was paused, or its clock was set, during the run."
     elif result.saw_oom_kill:  # the victim's parent may hide its death, or wait for it forever

@@ -133,6 +133,7 @@ class ProgramRunner:
         spec = self._spec
         context = self._context
         self._note_spec()
+
         files = spec.source.files if spec.source else {}
         if sum(content.size for content in files.values()) > self._disk_bytes:
             raise Invalid("The task's files are larger than its disk limit.", field="limits.disk")
@@ -140,6 +141,7 @@ class ProgramRunner:
             raise SandboxError(
                 "The task needs the network, but the network is off on this executor."
             )
+
         if spec.environment is not None and self._environment is None:
             self._environment = context.environments.acquire(
                 spec.environment, self._slot, self._run.control.stop
@@ -148,6 +150,7 @@ class ProgramRunner:
         image = self._toolchain.image
         if isinstance(self._environment, ImageRoot):
             image = self._environment
+
         mounts = [
             *self._toolchain.mounts,
             *self._mounts,
@@ -155,10 +158,12 @@ class ProgramRunner:
         ]
         if isinstance(self._environment, Mount):
             mounts.append(self._environment)
+
         # Audits run programs of any user, so they must not reuse each other's sandboxes.
         user = "" if self._task.user == AUDIT_USER else self._task.user
         if user and self._run.is_confidential:
             user += " " + exposure_of(self._run.assignment.task, confidential=True).secret
+
         with snapshot.open("rb", buffering=0) if snapshot else nullcontext() as file:
             self._sandbox = context.sandbox_provider.open(
                 self._slot,
@@ -431,6 +436,7 @@ class ProgramRunner:
         is_live = step.live or self._spec.live_input
         shell = "sh" if image and "bash" not in image.commands else "bash"
         argv = build_argv(step, recorder, wrapper, shell)
+
         path = self._toolchain.env["PATH"]
         mount = self._environment
         env = sandbox_env(
@@ -441,10 +447,12 @@ class ProgramRunner:
             package_variables(mount, path) if isinstance(mount, Mount) else {},
             env_of(step),
         )
+
         recorded = record_exceptions and bool(recorder) and self._can_record_exceptions(step)
         if recorded:
             python_path = env.get("PYTHONPATH")
             env["PYTHONPATH"] = f"{recorder}:{python_path}" if python_path else recorder
+
         return Command(
             argv=argv,
             env=env,

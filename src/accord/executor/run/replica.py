@@ -55,6 +55,7 @@ def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
     """
     start = run.context.clock.monotonic()
     outputs = Outputs(run, read_input=partial(_read_input, run))
+
     end: Result | Failure
     try:
         spec = run.assignment.task.spec
@@ -66,6 +67,7 @@ def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
             result = run_autograder(run, spec.case_pack, metadata, outputs)
         else:
             result = run_cases(run, outputs) if number_of_cases(spec) else _run_once(run, outputs)
+
         # Test cases have already been checked for faults of the machine, one by one.
         if not result.cases:
             confirm_verdict(run, result.verdict)
@@ -80,9 +82,11 @@ def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
     finally:
         for capture in outputs.streams.values():
             capture.close()
+
     if run.cleanup_error is not None:
         failure = internal_failure(run.cleanup_error, started=run.started)
         return RunOutcome(finished=_build_finished(run, failure), reusable=False)
+
     reason = run.control.stop_reason
     if reason is StopReason.CANCELLED or (reason is not None and not isinstance(end, Result)):
         return RunOutcome(finished=_build_finished(run, None))

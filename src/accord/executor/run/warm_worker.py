@@ -125,10 +125,12 @@ class _WarmWorker:
         """Start the program, and run its first task."""
         self._runner.open()
         self._runner.prepare(outputs)
+
         stdin, self._requests = os.pipe()
         requests = self._resources.enter_context(os.fdopen(self._requests, "wb", buffering=0))
         response_fd, responses = os.pipe()
         self._reader = self._resources.enter_context(os.fdopen(response_fd, "rb"))
+
         command = replace(
             self._runner.build_command(self._spec.execute, stdin),
             responses=responses,
@@ -137,6 +139,7 @@ class _WarmWorker:
             processors=self._run.cpu_count,
         )
         thread = threading.Thread(target=self._supervise, args=(command,), daemon=True)
+
         with self._capture_output(outputs):
             thread.start()
             self._resources.callback(thread.join)
@@ -240,13 +243,16 @@ class _WarmWorker:
             if line == b"start\n":
                 while match := _FILE_LINE.fullmatch(line := self._reader.readline(_MAX_LINE_BYTES)):
                     files.append(match[2].decode(), int(match[1]), self._reader.read)
+
             done = _DONE_LINE.fullmatch(line)
             is_malformed = bool(line) and not done
             ended = self._end_lap(int(done[1]) if done else None, kill=is_malformed)
+
             sinks, self._sinks = self._sinks, (_discard, _discard)
             for sink in sinks:
                 if isinstance(sink, SecretMasker):
                     sink.end(truncated=ended.stdout_truncated or ended.stderr_truncated)
+
             if not is_malformed:  # otherwise it was killed here
                 note_interruption(self._run, ended, outputs.streams["stderr"])
             elif not ended.limit:
@@ -265,6 +271,7 @@ class _WarmWorker:
         if exit_code is not None:
             idle_limits = replace(limits, cpu=_IDLE_CPU_SECONDS, wall=_IDLE_WALL_SECONDS)
             total = self._start_lap.result()(idle_limits)
+
         # The kernel limits the CPU time of the worker's whole life to twice the task's limit. The
         # worker is kept only while enough of that remains for another full task.
         self.is_reusable = total is not None and total.cpu_time < limits.cpu - _IDLE_CPU_SECONDS
@@ -275,6 +282,7 @@ class _WarmWorker:
             self._run.raise_if_stopped()
             if total.killed and not kill:
                 raise SandboxError("Another program on the machine killed the run.")
+
         if exit_code is not None and not total.limit:
             total = replace(total, exit_code=exit_code, signal=None)
         return replace(

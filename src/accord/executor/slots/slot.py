@@ -148,10 +148,12 @@ class Slot:
             is_cancelled = activity.stop_reason is StopReason.CANCELLED
             self._jobs.finish(activity, job.ended_unstarted(killed=is_cancelled))
             return True
+
         done = self._run_work(activity)
         self._jobs.dismiss_borrowers(job)
         if self._warm_job is None:
             self._parts.gate.leave(self._gate_pass)
+
         if isinstance(done, Failure):
             entry = SpoolEntry(finished=job.failed_with(done))
             encoded = serialization.encode(entry)
@@ -160,6 +162,7 @@ class Slot:
             entry = _decode_entry(done.outcome)
             encoded = done.outcome
             reusable = done.reusable
+
         self._spool_entry(entry, encoded)
         self._jobs.finish(activity, entry.finished, entry, reusable=reusable)
         return reusable
@@ -242,6 +245,7 @@ class Slot:
             reason = getattr(error, "strerror", None) or error
             message = f"The executor could not start a slot worker: {reason}"
             return Failure(error_class=ErrorClass.RESOURCE_FAIL, message=message, started=False)
+
         wait_for_privacy = partial(self._enter_gate, activity, confidential=True)
         task = activity.job.required_assignment.task
         calls = SharedCalls(
@@ -296,6 +300,7 @@ class Slot:
         finally:
             self._jobs.bind_worker(activity, None)
             worker.end_work()
+
         for name in message.used_items:
             self._parts.shared.ledger.touch(name)
         return message

@@ -121,6 +121,7 @@ class ProcessLauncher:
         # The zygote sends nothing unasked, so a readable connection means that it has exited.
         if self._zygote is not None and not self._zygote[1].poll():
             return self._zygote[1]
+
         self._stop_zygote()
         connection, child_end = Pipe()
         with child_end:
@@ -131,6 +132,7 @@ class ProcessLauncher:
                 pass_fds=(child_end.fileno(),),
                 start_new_session=True,  # Ctrl-C drains the executor, and must not reach its workers
             )
+
         self._zygote = (process, connection)
         self._timeout = _ZYGOTE_TIMEOUT_SECONDS
         if self._setup is not None:

@@ -51,22 +51,26 @@ def _serve(executor: Connection) -> None:
     setup, sandbox_setup = executor.recv()
     logs.configure("executor", setup.settings.log_level)
     threading.excepthook = logs.exit_on_thread_error  # the forked workers inherit it
+
     provider: LinuxSandboxProvider | SandboxError
     try:
         provider = LinuxSandboxProvider.from_setup(sandbox_setup, SystemClock(), setup.slots)
     except SandboxError as error:
         provider = error
+
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel then reaps the workers
     for type_ in (Spec, TestSet):  # otherwise each worker evaluates their annotations itself
         content_fields(type_)
     gc.freeze()  # a garbage collection in a worker would copy every page that has an object
     gc.enable()
+
     while True:
         slot = executor.recv()
         connections = WorkerSockets(*(_receive_connection(executor) for _ in WorkerSockets._fields))
         if isinstance(provider, SandboxError):
             executor.send(provider.message)
             return
+
         zygote_pid = os.getpid()
         try:
             if (pid := os.fork()) == 0:
