@@ -209,12 +209,14 @@ class NodeCertificateManager:
                     self._settings, had_certificate=credentials.node_pem.exists()
                 )
             )
+
         token = join_token.decode_unverified(token_text)
         addresses = self._settings.node.judicators or token.judicators
         if not addresses:
             raise Invalid(
                 "The join token has no address of a judicator. Give one: --node-judicators HOST:PORT"
             )
+
         key = _load_or_create_join_key(credentials)
         last_error = ""
         while not self._stop.is_set():
@@ -252,6 +254,7 @@ class NodeCertificateManager:
             (lambda: client_context_trusting(trusted)) if token else credentials.client_context
         )
         judicators = RemoteJudicator.for_addresses(lambda: addresses, dial=tls_dialer(context))
+
         try:
             response = judicators.issue_certificate(
                 CertificateRequest(
@@ -266,6 +269,7 @@ class NodeCertificateManager:
             )
         finally:
             judicators.close()
+
         files = {
             **credentials.ca_files(response.ca_certificates),
             credentials.node_pem: key + response.certificate,
@@ -298,6 +302,7 @@ class NodeCertificateManager:
         remaining = _renewal_time(current) - self._clock.now()
         if remaining > 0:
             return min(remaining, MAX_RENEWAL_CHECK_SECONDS)
+
         peer = node_peer(self._settings)
         try:
             if peer.role == JUDICATOR:
@@ -317,6 +322,7 @@ class NodeCertificateManager:
                 _MAX_RENEWAL_RETRY_SECONDS,
                 CERTIFICATE_DAYS * _SECONDS_PER_DAY / 20,
             )
+
         self._last_renewal_error = ""
         _log.info("The certificate was renewed", extra={"action": "renewed"})
         return 0.0

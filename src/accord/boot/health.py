@@ -65,14 +65,17 @@ def _find_fault(settings: Settings, layout: DataLayout, service: ServiceSpec) ->
             return outage.result()
     if not ready.result():
         return "is not ready"
+
     if service.name != "executor":
         return ""
+
     try:
         heartbeat = layout.heartbeat_file(service.name).stat()
     except FileNotFoundError:  # the service has just been restarted
         return "is not ready"
     if SystemClock().now() - heartbeat.st_mtime > MAX_HEARTBEAT_AGE_SECONDS:
         return "does not respond"
+    # The size carries this flag because an executor can set it even on a full disk.
     if heartbeat.st_size:
         return "cannot reach a judicator"
     return "" if disk.measure(layout.root / "executor").has_room_for_runs else "has a full disk"

@@ -75,12 +75,15 @@ def _needs_of(service: str, settings: Settings) -> _Needs:
     config = layout.config_file("gateway")
     judicator = settings.judicator
     gateway = settings.gateway
+
     if service == "judicator":
         owned = [own_dir, layout.root / "store", layout.root / "assimilated"]
         owned += [node_directory(settings)] if judicator.join else []
         return _Needs(owned, [], [], [judicator.port, judicator.metrics_port])
+
     if service == "proxy":
         return _Needs([], [own_dir, layout.service_dir("gateway")], [config], [gateway.port])
+
     debug = debug_service_settings(gateway)
     return _Needs(
         [own_dir, layout.run_dir / uwsgi.METRICS_DIR_NAME],
@@ -106,6 +109,7 @@ def drop_root(service: str, settings: Settings) -> None:
     if obstacle := _prepare(needs, layout.service_dir(service), uid):
         _log.warning("The service stays root", extra={"action": "stays_root", "reason": obstacle})
         return
+
     code = [path for path in _code_paths() if _is_world_readable(path)]
     try:
         mount_view.expose_paths(
@@ -122,6 +126,7 @@ def drop_root(service: str, settings: Settings) -> None:
         raise Unavailable(
             f"The {service} cannot give up root: {error}. Start Accord as an ordinary user."
         ) from error
+
     # The gateway imports its code only now, and root's cache is out of reach.
     if service == "gateway":
         os.environ["XDG_CACHE_HOME"] = str(layout.service_dir(service))

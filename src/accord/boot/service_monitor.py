@@ -65,21 +65,25 @@ class ServiceMonitor:
         self._layout = layout
         self._clock = clock
         self._notify = notify
+
         self._condition = threading.Condition()
         self._stop_requested = False
         self._should_drain = False
         self._force_stop = False
         self._ready = False
+
         self._failures = 0
         self.failed_starts = 0
         """Consecutive starts that exited before becoming ready."""
         self.start_failure = ""
         """The cause of the last failed start."""
+
         self._recent_output: deque[bytes] = deque(maxlen=RECENT_OUTPUT_LINES)
         self._kill_reason = ""
         self._log = RotatingLog(layout.log_file(service.name))
         self._told_failures: set[str] = set()
         self._forget_failures_at = 0.0
+
         self._thread = threading.Thread(target=self._run, name=service.name, daemon=True)
 
     def start(self) -> None:
@@ -183,6 +187,7 @@ class ServiceMonitor:
             self._sleep(MAINTENANCE_POLL_SECONDS)
             if self._is_stopping():
                 return None
+
         try:
             if self._is_stopping():
                 return None
@@ -196,6 +201,7 @@ class ServiceMonitor:
                 self._warn(f"{self.service.name} has no pid file: {error.strerror}", "no_pid_file")
         finally:
             lock.release()
+
         _log.info(
             "A service was started", extra=self._log_fields("started", pid=process.identity.pid)
         )
@@ -231,12 +237,14 @@ class ServiceMonitor:
         progress = ProgressMonitor(process.identity.pid, self._clock)
         last_notice = ""
         repeat_notice_at = started_at
+
         # Delay the first check: it would fail anyway, and would compete with the threads that start
         # other services.
         self._sleep(MIN_READY_POLL_SECONDS, process)
         while not (self._is_stopping() or process.has_exited):
             if self.service.ready():
                 return self._mark_ready()
+
             now = self._clock.monotonic()
             if not all(monitor.ready for monitor in self._predecessors):
                 unblocked_at = now
@@ -252,6 +260,7 @@ class ServiceMonitor:
                     repeat_notice_at = now + REPEAT_FAILURE_SECONDS
                     self._warn(notice, "waiting")
                     last_notice = notice
+
             delay = min(
                 max(MIN_READY_POLL_SECONDS, (now - started_at) / 10), MAX_READY_POLL_SECONDS
             )
@@ -323,6 +332,7 @@ class ServiceMonitor:
             process.send_signal(DRAIN_SIGNAL)
         else:
             process.send_signal(signal.SIGTERM if self._should_drain else service.urgent_signal)
+
         timeout = service.drain_timeout if is_draining else service.stop_timeout
         deadline = self._clock.monotonic() + timeout
         with self._condition:
@@ -330,12 +340,14 @@ class ServiceMonitor:
                 process.has_exited or self._force_stop or self._clock.monotonic() >= deadline
             ):
                 self._clock.wait(self._condition, deadline - self._clock.monotonic())
+
         if not process.has_exited:
             if is_draining and not self._force_stop:
                 message = f"Requests were still open after {timeout:g} s, and are cut off"
                 self._warn(f"{message}. To wait longer, raise gateway.drain", "drain_timeout")
             process.kill()
         process.join()
+
         _log.info(
             "A service was stopped",
             extra=self._log_fields("stopped", exit=process.exit_description),

@@ -90,6 +90,7 @@ def find_failure_cause(log_lines: Iterable[bytes], *, has_exited: bool = True) -
             if is_in_traceback:
                 error = raw
             is_in_traceback = False
+
     cause = error or "; ".join(dict.fromkeys(hints[-_QUOTED_LINES:]))
     return " ".join(cause.split())[:_MAX_CAUSE_CHARS].rstrip(".")
 

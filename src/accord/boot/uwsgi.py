@@ -91,6 +91,7 @@ def render_ini(settings: GatewaySettings, *, debug: bool = False) -> str:
         for socket in listen_addresses(listener.host, listener.port)
     ]
     proxy_socket_lines = [f"http-socket = {GATEWAY_SOCKET_NAME}"] if settings.uses_proxy else []
+
     # The spare ones keep accepting, so that a request beyond the limit gets a response.
     greenlets = settings.max_open_requests + 2 * settings.concurrency
     lines = [

@@ -441,6 +441,7 @@ class Discovery:
         if addresses != self._dns_addresses:
             self._dns_addresses = addresses
             self._dns_stable_since = now
+
         own_address = find_own_address(addresses, self._location.host, self._resolver)
         is_lowest = own_address is not None and own_address == addresses[0]
         responses = self._peers.probe_all(bootstrapping=is_lowest)
@@ -448,6 +449,7 @@ class Discovery:
             join_step = etcd_bootstrap.decide_by_join(responses)
             reason = f"{self._settings.discover} does not list this node yet"
             return join_step if isinstance(join_step, Join) else Wait(reason=reason)
+
         responses_by_address = {
             a: responses.get(self._peers.peer_url_for(a)) for a in addresses if a != own_address
         }
@@ -455,6 +457,7 @@ class Discovery:
         step = etcd_bootstrap.decide_by_discovery(
             self._location.initial_member, own_address, responses_by_address, size
         )
+
         if (
             isinstance(step, Bootstrap)
             and not size

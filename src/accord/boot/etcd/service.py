@@ -85,12 +85,14 @@ class MemberService:
         self._resolver = resolver
         self._clock = clock
         self._stop = stop
+
         self._peers = PeerFinder(location, settings, resolver)
         self._downtime = PeerDowntimeTracker(location, clock)
         self._learner_removals: Counter[str] = Counter()
         """How often each learner has been removed, by peer URL."""
         self._etcd = location.connect()
         self._membership_log = logs.MembershipLog(_log, "etcd member", "etcd leader")
+
         self._established = False
         self._has_served_clients = False
         self._is_forcing_new_cluster = False
@@ -118,17 +120,20 @@ class MemberService:
         """Run one etcd process until it exits or must be stopped."""
         self._location.bind(self._location.client_port, "etcd.client_port").close()
         output = EtcdLogForwarder()
+
         self._established = False
         self._has_served_clients = False
         self._is_forcing_new_cluster = self._location.force_new_cluster_marker.exists()
         self._record_response()
         self._next_removal_check_at = self._clock.monotonic() + RECONCILE_INTERVAL_SECONDS
+
         proxy = self._start_proxy_if_moved()
         # Ignore proxies set in the environment: nodes connect directly.
         env = proxy.env if proxy else {"NO_PROXY": "*"}
         server = ServerProcess(self._argv(cluster_options), output.log, env)
         self._startup = ProgressMonitor(server.pid, self._clock)
         _log.info("etcd was started", extra={"action": "started", "pid": server.pid})
+
         discard_reason = ""
         fast_until = self._clock.monotonic() + FAST_RECONCILE_PERIOD_SECONDS
         try:
@@ -147,6 +152,7 @@ class MemberService:
             self._etcd.close()
             if proxy:
                 proxy.close()
+
         if discard_reason:
             self._move_data_aside(discard_reason)
         elif not self._stop.is_set():
@@ -260,6 +266,7 @@ class MemberService:
             self._rejoin_if_removed()
             self._handle_no_response(server)
             return False
+
         self._has_served_clients = True
         self._program.record_version()
         # Delete the marker only if this etcd process was started with it. A newer marker is meant
@@ -270,10 +277,12 @@ class MemberService:
             self._location.force_new_cluster_marker.unlink(missing_ok=True)
         self._record_response()
         self._log_membership(status, output.active_peers)
+
         if status.learner:
             self._rejoin_if_removed()
             self._request_promotion(status)
             return False
+
         try:
             members = self._etcd.members()
             if not self._established:
@@ -315,6 +324,7 @@ class MemberService:
                     "its cluster never worked, and the other nodes have one that works"
                 )
             return
+
         self._failed_probes += 1
         if self._startup:
             is_hung = self._startup.measure_stall() > STARTUP_STALL_TIMEOUT_SECONDS

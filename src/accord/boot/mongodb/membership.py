@@ -183,22 +183,27 @@ class MembershipReconciler:
         if not self._registered:
             self._register()
             self._registered = True
+
         # Log the membership before using etcd, which may have lost its majority too.
         self._log_membership()
+
         entries = self._etcd.list(ETCD_PREFIX)
         status = self._mongod.status()
         if status.state is MemberState.NEW:
             if REPLICA_SET_ID_KEY not in entries:
                 self._initiator.try_initiate(parse_registered_members(entries))
             return False
+
         self._initiator.release_lease()
         if not self._is_in_cluster_set(entries, status):
             return False
+
         self._checks_without_primary = 0 if status.has_primary else self._checks_without_primary + 1
         if status.has_primary:
             self.ready.set()
         elif self._checks_without_primary > _MAX_CHECKS_WITHOUT_PRIMARY:
             self._repair_addresses(parse_registered_members(entries))
+
         if status.state is MemberState.PRIMARY:
             return self._apply_next_change(entries, status)
         self._downtime.reset()
@@ -323,9 +328,11 @@ class MembershipReconciler:
                 if has_no_replica_set(a, credentials)
             ),
         )
+
         change = next_change(view)
         if change is None:
             return status.voter_count == sum(member.votes for member in members)
+
         _log.info(
             "Reconfiguring the MongoDB replica set",
             extra={"action": "members", "change": type(change).__name__, "details": change},
