@@ -140,6 +140,7 @@ def write_backup(
                 BackupHeader(format=FORMAT_VERSION, version=version, created=created)
             ),
         )
+
         record_counts: Counter[str] = Counter()
         chunks = chunk_by_size(
             filter(_is_portable, scan.records()),
@@ -149,8 +150,10 @@ def write_backup(
         for number, chunk in enumerate(chunks, start=1):
             record_counts.update(kind.value for kind, _ in chunk)
             archive.add(f"{_RECORDS_PREFIX}{number:09}.msgpack", encode(_RecordChunk(chunk)))
+
         for digest in blobs.digests():
             scan.check_blob(digest, partial(archive.add_blob, blobs))
+
         contents = BackupContents(
             records=dict(record_counts),
             blobs=archive.blob_count,
@@ -280,6 +283,7 @@ def _scan_archive(
         if name == _TRAILER_NAME:
             contents = _contents_decoder.decode(content.read())
             continue
+
         if name.startswith(_BLOBS_PREFIX):
             hasher = hashlib.sha256()
             for chunk in _read_chunks(content):
@@ -374,6 +378,7 @@ def _restore_members(
     """Restore the records and the large blobs. Yield the small ones, which are best stored many at a time."""
     users: list[UserName] = []
     commit = partial(store.commit, _raise_fence(store))
+
     for name, size, content in _iter_members(path, file):
         check_abort()
         if name.startswith(_USERS_PREFIX):

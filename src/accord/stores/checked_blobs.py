@@ -129,12 +129,14 @@ class CheckedBlobStore(BlobStore):
         if found != digest or info.size != stored.size:
             self._require_info(digest)  # a blob that was just deleted is not damaged
             info = BlobInfo(stored.size, b"")
+
         if info != stored:
             try:
                 self._save_checksums(digest, info)
             except Unavailable:  # a full disk must not fail a read
                 kept = self._unsaved if len(self._unsaved) < _MAX_UNSAVED_BLOBS else {}
                 self._unsaved = {**kept, digest: info}
+
         if not info.is_checked:
             self._unsaved.pop(digest, None)
             _log.error("A blob is damaged", extra={"action": "blob_damaged", "digest": digest})

@@ -158,10 +158,12 @@ def _local_restore_target(settings: Settings, *, force: bool) -> Iterator[Restor
     if path.exists() and not force:
         with closing(open_store(settings)) as existing:
             _check_empty(existing)
+
     if os.geteuid() == 0 and path.parent.exists():
         # If root owns the directory, the next start changes the owner of all its files to the
         # judicator's user.
         os.chown(path.parent, 0, 0)
+
     replacement = ReplacementDatabase(path)
     replacement.discard()
     try:

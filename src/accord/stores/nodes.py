@@ -195,12 +195,14 @@ class NodeRecords:
         serial = serial_of(certificate)
         expires_at = validity_period(certificate)[1]
         node_key = self._node_key(peer)
+
         # ``revoke`` writes revocations before it deletes the entry, so read the entry first.
         while True:
             stored = self._entries.get(node_key)
             certificates = self._unexpired_certificates(stored)
             if any(issued.serial == serial for issued in certificates):
                 return
+
             if token:
                 self._check_name(peer, certificates, key)
             if (
@@ -214,6 +216,7 @@ class NodeRecords:
                     "certificates, but needs only one. To revoke them all so that it can rejoin: "
                     f"accord node revoke {peer.name}"
                 )
+
             joined_with = token or (certificates[-1].token if certificates else None)
             issued = IssuedCertificate(
                 serial=serial,
@@ -242,6 +245,7 @@ class NodeRecords:
             if peer.role == EXECUTOR:
                 expires_at = certificates[-1].expires_at + _CLOCK_SKEW_MARGIN_SECONDS
                 self._entries.put(self._retired_key(peer), stored, expires_at)
+
             for issued in certificates:
                 revocation_key = self._revoked_prefix + issued.serial
                 self._entries.put(
@@ -253,10 +257,12 @@ class NodeRecords:
                     tokens.add(issued.token)
                 elif issued.token:
                     self.revoke_token(issued.token)
+
             # The deletion fails if the node has renewed its certificate meanwhile. The loop then
             # revokes the new certificate too.
             if self._entries.compare_and_swap(node_key, None, stored):
                 break
+
         return [
             token
             for token in tokens
@@ -324,6 +330,7 @@ class CertificateIssuer(NodeCalls):
         now = self._clock.now()
         peer = node_identity.validate_peer(request.role, request.name)
         key = request_key_fingerprint(request.csr)
+
         if isinstance(request, RenewalRequest):
             token = None
             renewed_serial = request.serial
@@ -332,6 +339,7 @@ class CertificateIssuer(NodeCalls):
             token = self._admit(peer, request.token, key, now)
             renewed_serial = ""
             peer = msgspec.structs.replace(peer, owner=token.owner, pool=token.pool)
+
         certificate = self._authority.issue(
             peer, request.csr, request.hosts, now, self._lifetime_seconds
         )

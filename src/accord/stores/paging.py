@@ -131,6 +131,7 @@ def _search_ranges(query: TaskQuery, scanner: TaskScanner) -> tuple[list[Row], s
     size = FIRST_RANGE_TASKS
     started_at = monotonic()
     deadline = started_at + MAX_QUERY_SECONDS
+
     while True:
         range_started_at = monotonic()
         try:
@@ -140,10 +141,12 @@ def _search_ranges(query: TaskQuery, scanner: TaskScanner) -> tuple[list[Row], s
             if rest is query:
                 raise
             return rows, rest.cursor
+
         if last_id is None or len(rows) > query.limit:
             return rows, None
         if monotonic() - started_at >= RANGE_SEARCH_SECONDS:
             return rows, last_id
+
         rest = msgspec.structs.replace(query, cursor=last_id)
         if monotonic() - range_started_at < _QUICK_RANGE_SECONDS:
             size *= 2

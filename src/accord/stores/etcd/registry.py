@@ -79,9 +79,11 @@ class EtcdRegistry(Registry):
         """Start a term and return its number, or None if a term is active (even under the same name)."""
         if self._current_term_and_lease() is not None:
             return None
+
         last_term = self._etcd.get(_TERM_KEY)
         term = 1 + (0 if last_term is None else _decode(_TERM_KEY, last_term, _int_decoder))
         lease = self._etcd.grant_lease(ttl)
+
         term_unchanged = (
             if_absent(_TERM_KEY) if last_term is None else if_equal(_TERM_KEY, last_term)
         )
@@ -93,6 +95,7 @@ class EtcdRegistry(Registry):
                 put_operation(_TERM_KEY, msgspec.json.encode(term)),
             ],
         )
+
         if won:
             return term
         self._etcd.revoke_lease(lease)

@@ -270,6 +270,7 @@ def search_filter(query: BatchQuery) -> tuple[Document, str]:
     conditions += [{"labels": encode_label(*item)} for item in query.labels.items()]
     if query.search:
         conditions.append({"$or": list(text_conditions(query.search))})
+
     if query.user is not None:
         index = "user"
     elif query.live is not None:

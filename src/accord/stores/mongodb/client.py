@@ -214,15 +214,18 @@ def member_statuses(
         status = admin.command("replSetGetStatus", read_preference=preference)["members"]
     except PyMongoError as error:
         raise Unavailable("No MongoDB member responds.") from error
+
     states = {entry["name"]: entry for entry in status}
     configured = config["members"]
     primaries = [m["host"] for m in configured if states.get(m["host"], {}).get("state") == 1]
+
     # Probe the primary first, so that writes during the probes do not count as lag.
     probe = partial(_probe_member, key, credentials)
     primary_last_write = probe(primaries[0]).get("written") if primaries else None
     reachable = [m["host"] for m in configured if states.get(m["host"], {}).get("health") == 1]
     with ThreadPoolExecutor(max_workers=len(configured)) as pool:
         probes = dict(zip(reachable, pool.map(probe, reachable), strict=True))
+
     return [
         _describe_member(
             member,

@@ -157,20 +157,24 @@ class ProgressBuffer:
             with self._lock:
                 unflushed = dict(self._unflushed)
                 dropped = list(self._dropped)
+
             for group in chunk_by_size(dropped, lambda _: 1, REPLICAS_PER_DELETE):
                 # MongoDB plans a list of prefixes once, but a list of ranges one by one.
                 prefixes = [f"{task}/" if n is None else f"{task}/{n}/" for task, n in group]
                 delete = DeleteMany({"_id": {"$in": [Regex(f"^{re.escape(n)}") for n in prefixes]}})
                 for collection in ("output", "progress"):
                     self._write(collection, [delete])
+
             if unflushed:
                 self._write(
                     "progress", [_progress_update(progress) for progress in unflushed.values()]
                 )
+
             with self._lock:
                 for selector in dropped:
                     self._dropped.pop(selector, None)
                 for key, progress in unflushed.items():
+                    # Progress that was replaced during the write stays buffered for the next flush.
                     if self._unflushed.get(key) is progress:
                         del self._unflushed[key]
 

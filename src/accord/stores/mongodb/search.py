@@ -111,6 +111,7 @@ class MongoSearchStore(SearchStore):
             {"$sort": {"number": -1, "_id": 1}},
             {"$limit": limit},
         )
+
         ids = [group["latest"] for group in groups]
         find = IndexQuery(where={"_id": {"$in": ids}}, index="_id_", fields=("summary",))
         documents = self._database.read(lambda: find.run(self._database))
@@ -227,6 +228,7 @@ def plan_scans(query: TaskQuery, overrides: StatusOverrides) -> list[IndexScan]:
         if query.status or scan.index not in _INDEXES_ORDERED_BY_ID:
             scan = scan.filter({"status": {"$in": status_values(query.status)}})
         scans = [scan]
+
         if overrides and query.status:
             scans = [scans[0].filter({"_id": {"$nin": list(overrides)}})]
             overridden_ids = [
@@ -238,6 +240,7 @@ def plan_scans(query: TaskQuery, overrides: StatusOverrides) -> list[IndexScan]:
                     where=({"_id": {"$in": overridden_ids}}, *_scope_conditions(query)),
                 )
             )
+
     return [filtered for scan in scans for filtered in _apply_filters(scan, query)]
 
 

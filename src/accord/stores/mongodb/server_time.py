@@ -75,10 +75,12 @@ def reconcile_time(
     """
     if last is None:
         return AgreedTime(reading.server, 0.0, reading.at)
+
     same_server = reading.server == last.server
     offset = last.offset if same_server else 0.0
     now = reading.at - offset
     lower_bound = max(last.at, expected) if reliable else last.at
+
     if now < lower_bound - MAX_CLOCK_SKEW_SECONDS:
         now = lower_bound
     elif not same_server and (
@@ -92,6 +94,7 @@ def reconcile_time(
             if now > likely + (MAX_CLOCK_SKEW_SECONDS if reliable else RECENT_AGREEMENT_SECONDS)
             else now
         )
+
     if now != reading.at - offset:
         offset = reading.at - now
     return AgreedTime(reading.server, offset, now)
@@ -141,17 +144,20 @@ class ClusterClock:
         after = self._clock.monotonic()
         if max_round_trip is not None and after - before > max_round_trip:
             return False
+
         wall_offset = self._clock.now() - after
         # Treat the reading as current: this judicator then lags by the latency but is never ahead,
         # so it cannot pull correct clocks forward.
         new = reconcile_time(
             last, reading, after + (self._offset if reliable else wall_offset), reliable=reliable
         )
+
         is_unchanged = (
             last is not None and new[:2] == last[:2] and new.at - last.at < SYNC_INTERVAL_SECONDS
         )
         if not is_unchanged and not self._source.compare_and_swap_agreed_time(last, new):
             return False
+
         self._offset = new.at - after
         self._wall_offset = wall_offset
         self._synced_at = after

@@ -64,6 +64,7 @@ def prepare_task(task: Task) -> Document:
             f"The task would take more than {format_size(MAX_TASK_BYTES)} in the store. "
             "Send large content as files."
         )
+
     has_deadline = index.transition_time < NEVER
     has_run = index.batch is not None and index.status.done and index.summary.wall_time is not None
     return {

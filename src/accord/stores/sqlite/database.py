@@ -151,11 +151,13 @@ def migrate(db: sqlite3.Connection, clock: Clock, migrations: dict[int, Traversa
     """Apply pending migrations in one transaction. Raises Corrupt if the schema is too new or too old."""
     db.create_function("status_key", 2, migrate_status)
     db.create_function("replace_counts", 2, _replace_counts)
+
     db.execute("BEGIN IMMEDIATE")  # lock first, to serialize processes that start together
     try:
         db.execute("CREATE TABLE IF NOT EXISTS schema (version INTEGER PRIMARY KEY, applied REAL)")
         current = db.execute("SELECT coalesce(max(version), 0) FROM schema").fetchone()[0]
         latest = max(migrations)
+
         if 0 < current < OLDEST_SQLITE_SCHEMA:
             raise Corrupt(f"The store is too old, and was not changed. {OLD_STORE_ADVICE}")
         if current > latest:
@@ -164,6 +166,7 @@ def migrate(db: sqlite3.Connection, clock: Clock, migrations: dict[int, Traversa
                 f"{latest}: a newer Accord wrote it. Upgrade this one, or give it another data "
                 "directory."
             )
+
         for version in [v for v in migrations if v > current]:
             for statement in _split_statements(migrations[version].read_text(encoding="utf-8")):
                 db.execute(statement)

@@ -188,6 +188,7 @@ def plan_scans(query: TaskQuery, overrides: StatusOverrides) -> list[SqlScan]:
                 _index_scan("t.id IN (SELECT value FROM json_each(?))", "tasks_id", overridden_ids)
             )
             scans[-1] = _filter_batch(_filter_user(scans[-1], query.user), query.batch)
+
     return [_apply_filters(scan, query) for scan in scans]
 
 
