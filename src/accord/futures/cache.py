@@ -80,12 +80,14 @@ class ResultCache:
         self._changes: dict[tuple[str, TaskTemplate], _Changes] = {}
         self._records: dict[str, dict[int, wire.CallRecord]] = {}
         self._has_explained_miss = False
+
         user = client.storage().get("user")  # administrators would see everybody's batches
         tasks = [
             (batch.id, result)
             for batch in client.batches(label=f"{CACHE_LABEL}:{name}", user=user)
             for result in reversed(list(client.batch_results(batch.id)))
         ]
+
         with ThreadPoolExecutor(_DOWNLOAD_THREADS, "accord-cache") as pool:
             summaries = pool.map(self._fetch_summaries, (result for _, result in tasks))
             for (batch_id, result), task_summaries in zip(tasks, summaries, strict=True):

@@ -101,6 +101,7 @@ class Dispatcher:
         self._workers = workers
         self._batch_fields = batch_fields
         self.deliverer = deliverer
+
         self._changed = threading.Condition()
         self._groups: set[_Group] = set()
         """All groups of calls, from when they are formed until their futures are complete."""
@@ -111,17 +112,21 @@ class Dispatcher:
         """The groups in ``_sent`` that the server has neither accepted nor rejected yet."""
         self._sent: dict[str, dict[int, _Group]] = {}
         """The groups that were sent, by batch id and by their task's index in the batch."""
+
         self._watchers: dict[str, BatchWatcher] = {}
         self._attached_outputs: dict[str, OutputForwarder] = {}
         self._followers: list[threading.Thread] = []
         self._last_progress_at = _read_clock()
+
         self._open_batch = ""
         self._next_index = 0
         self.batch_ids: list[str] = []
         """Every batch that the dispatcher has created or attached to."""
+
         self._is_shut_down = False
         self.error: BaseException | None = None
         """Why no more calls can run."""
+
         self._threads = [
             threading.Thread(
                 target=self._run_guarded, args=(loop,), name="accord-futures", daemon=True
@@ -322,12 +327,14 @@ class Dispatcher:
     def _handle_rejection(self, groups: list[_Group], first: int, error: AccordClientError) -> None:
         if isinstance(error, NotFound):
             self._blobs.expire()
+
         try:
             batch = self._retry(lambda: self._client.batch(self._open_batch))
         except NotFound:
             batch = None
         if batch and batch.status in ("cancelling", "cancelled"):
             raise TaskFailed(f"Batch {batch.id} was cancelled.") from error
+
         self._next_index = batch.total if batch else first
         with self._changed:
             sent = self._sent[self._open_batch]
@@ -338,8 +345,10 @@ class Dispatcher:
                 self._open_batch = ""
                 self._unsent.extendleft(reversed(rejected))
                 return
+            # Only the first rejected group fails. Those after it get another try.
             self._unsent.extendleft(reversed(rejected[1:]))
             self._in_flight -= 1
+
         for call in rejected[0].calls.values():
             call.future.fail(error)
         self._release(rejected[0], [])
@@ -423,6 +432,7 @@ class Dispatcher:
                 group.output = group.output or OutputForwarder(
                     self._client, result["id"], self.deliverer.escape
                 )
+
                 if result["status"] not in UNFINISHED_STATUSES:
                     del groups[result["index"]]
                     self._in_flight -= 1
@@ -430,6 +440,7 @@ class Dispatcher:
                     has_ended = True
                     continue
                 calls = list(group.calls.values())
+
             self._sync_futures(group, calls, result)
             if result["status"] == "running":
                 self._follow_if_long(group, group.output)
@@ -477,16 +488,19 @@ class Dispatcher:
             if wire.RECORDS_OUTPUT in result["files"]
             else ([], None)
         )
+
         if group.output and result["verdict"]:
             streams = ("stdout", "stderr") if result["stdout"] else ("stderr",)
             self._retry(functools.partial(group.output.finish, streams))
         if footer and footer["initializer_error"]:
             raise _log_initializer_error(footer["initializer_error"])
+
         ran = {
             call: records[n]
             for n, call in group.calls.items()
             if n < len(records) and not (call.has_old_code and "error" in records[n])
         }
+
         failed = [] if footer else _find_failed_calls(group, result, len(records))
         if failed or (footer and result["verdict"] not in ("ok", "runtime_error")):
             explanation = self._retry(lambda: self._client.explain(task_id))
@@ -496,6 +510,7 @@ class Dispatcher:
             for call in failed:
                 call.future.task = task_id
                 call.future.fail(TaskFailed(reason))
+
         self._measure(group, result, records, has_died=footer is None)
         ran = self._drop_outdated(group, ran)
         self.deliverer.deliver(ran, task_id)

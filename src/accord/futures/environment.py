@@ -66,6 +66,7 @@ class ImportScanner:
         names = frozenset(name.partition(".")[0] for name in modules) - _ALWAYS_AVAILABLE_MODULES
         if names in self._answers:
             return self._answers[names]
+
         seen = set()
         pending = list(names)
         needs_packages = False
@@ -82,6 +83,7 @@ class ImportScanner:
                         # An extension's imports cannot be read.
                         needs_packages |= path.suffix == ".so"
                         pending += _scan_imports(path) if path.suffix == ".py" else ()
+
         self._answers[names] = seen, needs_packages
         return seen, needs_packages
 

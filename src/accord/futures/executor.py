@@ -129,6 +129,7 @@ class Executor(futures.Executor):
                 "who collude can run code on this machine. Pass untrusted=True, or accept that risk with "
                 "allow_volunteer_pickles=True."
             )
+
         fields = {
             "limits": limits,
             "env": env,
@@ -156,6 +157,7 @@ class Executor(futures.Executor):
             token=token,
             fields={field: value for field, value in fields.items() if value},
         )
+
         self._client = ExplainingClient(url, token, report=print_notice)
         self._blobs = BlobUploader(self._client)
         try:
@@ -168,6 +170,7 @@ class Executor(futures.Executor):
         except BaseException:
             self._client.close()
             raise
+
         self._max_workers = max_workers or max(self._templates.slots, _MIN_DEFAULT_WORKERS)
         """Dask and others read the number of workers under this name, which the standard executors use."""
         self._progress_bar = CallProgressBar(name) if progress else None
@@ -176,6 +179,7 @@ class Executor(futures.Executor):
             self._max_workers, is_capped=max_workers is not None, may_group=not untrusted
         )
         self._is_untrusted = untrusted
+
         directory = None if output_dir is None else Path(output_dir).resolve()
         self._dispatcher = Dispatcher(
             self._client,

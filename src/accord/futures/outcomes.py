@@ -191,9 +191,11 @@ class Deliverer:
             for portable in record.get("oversized", ())
             if _may_come_back(Path(to_local(portable)), call.template.project)
         ]
+
         with self._lock:
             conflicts = [] if is_cached else self._register_deletions(record)
             notices = list(record.get("notices", ()))
+
             # A cached function's new code comes first, because it deletes the results.
             files = record.get("files", ())
             for portable, how, data in sorted(files, key=_is_not_joblib_code):
@@ -209,6 +211,7 @@ class Deliverer:
                         f"wrote {path}, which stays in the sandbox: it is hidden or outside the project"
                     )
                     continue
+
                 base_checksum = record.get("base_checksums", {}).get(portable)
                 try:
                     if path.name == wire.JOBLIB_CODE_FILE:
@@ -226,10 +229,12 @@ class Deliverer:
                     losses.append(
                         f"The call wrote {path}, which cannot be saved here: {error.strerror}."
                     )
+
             for notice in notices:
                 if notice not in self._printed_notices:
                     self._printed_notices.add(notice)
                     print_notice(f"{call.summary['call']} {notice}.")
+
         if conflicts:
             conflicts.append(_CONFLICT_ADVICE)
         return " ".join([*losses, *conflicts])

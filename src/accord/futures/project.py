@@ -175,10 +175,12 @@ class Project:
         self.script = find_main_script()
         entries = dict.fromkeys(Path(entry).resolve() for entry in sys.path)
         self.sys_path = [entry for entry in entries if _is_source_dir(entry)]
+
         self.packages = list(packages)
         roots = [*self._find_roots(directory), *self.packages]
         self.sys_path += [p.parent for p in self.packages if p.parent not in self.sys_path]
         self.roots = list(dict.fromkeys(roots))
+
         self.files: dict[Path, tuple[int, int]] = {}
         """The size and modification time of each file."""
         self.directories: dict[Path, int] = {}
@@ -191,6 +193,7 @@ class Project:
         """Why files and directories are not sent."""
         self._rules_by_directory: dict[Path, _IgnoreRules] = {}
         self._total_bytes = 0
+
         for root in self.roots:
             if root.is_dir():
                 self._add_directory(root, _inherited_rules(root), {root})
@@ -316,11 +319,13 @@ class Project:
         )
         if any(path in paths or path.parent in paths for path in deleted):
             return True
+
         for path in paths:
             state = self.files.get(path)
             is_new = state and state != older.files.get(path) and path not in older.skipped
             if state and is_new and state[1] <= before_ns:
                 return True
+
         if paths.isdisjoint(self.directories):
             return False
         added = (self.files.keys() | self.directories) - {
@@ -404,16 +409,20 @@ def _find_reason_to_skip(path: Path, rules: _IgnoreRules, *, is_dir: bool) -> st
         names += [part for part in path.resolve().parts if part not in path.parts]
     if any(name.startswith(".") for name in names):
         return "hidden files are never sent"
+
     if not os.access(path, os.R_OK | (os.X_OK if is_dir else 0)) or not (is_dir or path.is_file()):
         return "it is not a readable file"
+
     is_package = is_dir and (path / "__init__.py").exists()
     if not is_package and any(map(_CREDENTIAL_NAME.match, {path.name, names[-1]})):
         return "its name is that of a credential. Use env={NAME: {'secret': ...}}, or rename it"
+
     if is_dir and (
         path.name in _TOOL_DIRECTORY_NAMES
         or any(os.path.lexists(path / marker) for marker in _TOOL_DIRECTORY_MARKERS)
     ):
         return _TOOL_REASON
+
     # A compiled extension module is part of the project's code, although Git rarely tracks it.
     if path.name.endswith(EXTENSION_SUFFIXES[0]):
         return ""

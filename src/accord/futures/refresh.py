@@ -72,6 +72,7 @@ class ProjectRefresher:
             paths.update(list_deleted_paths(call, record))
             if call.has_run_again or not paths or not self._is_enabled:
                 continue
+
             project = call.template.project
             with self._templates.lock:
                 files = sorted(p for p in paths if p in project.files and not find_function_dir(p))

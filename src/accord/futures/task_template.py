@@ -104,6 +104,7 @@ class TemplateBuilder:
         self._options = options
         self._target = detect_target(client)
         self._check_python_version()
+
         executors = fetch_capacity(client, has_public=bool(options.fields.get("public")))
         self.slots = sum(executor.slots for executor in executors)
         self._limits = _choose_limits(
@@ -114,6 +115,7 @@ class TemplateBuilder:
             [(_count_usable_memory(executor), executor.slots) for executor in executors],
             options.fields.get("limits") or {},
         )
+
         self.lock = threading.RLock()
         self._project: Project | None = None
         self._last_scan: Project | None = None
@@ -200,6 +202,7 @@ class TemplateBuilder:
         # The first time, check all loaded modules: the project's code may import an editable package.
         loaded = () if self._checked_modules else list(sys.modules)
         self._checked_modules |= {"__main__", "__mp_main__"}
+
         while self._options.project is not False:
             names = {name.partition(".")[0] for name in loaded}
             names |= self._scanner.list_imported(modules)
@@ -214,6 +217,7 @@ class TemplateBuilder:
             if not missing:
                 break
             project = self._use(project.rescan([*project.packages, *missing]))
+
         if self._imported_modules is None and self.needs_packages(modules):
             self._imported_modules = self._scanner.list_imported(modules)
             self._template = None
@@ -227,6 +231,7 @@ class TemplateBuilder:
             project.cwd / name: self._share(content) for name, content in options.files.items()
         }
         archive = project.pack([*given, *_find_redirected_output(project)], self._list_secrets())
+
         setup = wire.ProcessSetup(
             cwd=to_portable(project.cwd),
             sys_path=[
@@ -246,11 +251,13 @@ class TemplateBuilder:
             is_untrusted=options.is_untrusted,
             is_replicated=bool(options.fields.get("public") or options.fields.get("redundancy")),
         )
+
         files: dict[str, Content] = {
             wire.SETUP_FILE: self._share(pickle.dumps(setup)),
             **{f"{wire.BLOB_DIR}/{digest}": {"sha256": digest} for digest in blobs},
             **{wire.PROJECT_DIR + to_portable(path): content for path, content in given.items()},
         }
+
         fields: dict[str, Any] = {
             **options.fields,
             "labels": {**options.fields.get("labels", {}), FUNCTIONS_LABEL: "python"},
@@ -270,6 +277,7 @@ class TemplateBuilder:
             fields["requires"] = {"language_version": LOCAL_PYTHON_VERSION, **requires}
         if not options.has_cache:
             return TaskTemplate(project, files, fields, {}, Fingerprint("", ""))
+
         # The script and notebooks are left out of the manifest, because the cache key already
         # covers the functions that are pickled from them.
         script = to_portable(project.script or "")

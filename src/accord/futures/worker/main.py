@@ -99,21 +99,25 @@ class FunctionWorker:
         self._setup: wire.ProcessSetup = self._read_pickle(wire.SETUP_FILE)
         self._root = str(work_dir / wire.PROJECT_DIR)
         self._serializer = Serializer(self._root, work_dir / wire.BLOB_DIR)
+
         for directory in (self._setup["cwd"], *self._setup["directories"]):
             # the user has sent a file at this path
             with suppress(FileExistsError, NotADirectoryError):
                 Path(self._root + directory).mkdir(parents=True, exist_ok=True)
         os.chdir(self._root + self._setup["cwd"])
         sys.path[:0] = [self._root + path for path in self._setup["sys_path"]]
+
         sys.dont_write_bytecode = True
         sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # so that a killed call's prints survive
         self._flush_c_output = _buffer_c_output_by_line()
         sys.modules["__main__"].__package__ = self._setup["main_package"] or None
         logging.getLogger().setLevel(self._setup["log_level"])
         logging.lastResort.setLevel(self._setup["log_level"])  # type: ignore[union-attr]  # it exists
+
         self._warnings: list[tuple[bytes, str, str, int]] = []
         if not self._setup["is_untrusted"]:
             warnings.showwarning = self._record_warning
+
         self._written_files = WrittenFiles(self._root, str(work_dir / ".accord"))
         self._read_files = ReadFiles(self._root, self._written_files)
         self._function: tuple[wire.Payload | None, Any] = None, None
@@ -121,6 +125,7 @@ class FunctionWorker:
         """The names in ``__main__`` that the initializer uses. The caller's values must not replace them."""
         self._calls_left = self._setup["max_calls"] or sys.maxsize
         self._output_bytes = 0
+
         self._initializer_error = self._initialize()
 
     @property
@@ -156,18 +161,21 @@ class FunctionWorker:
         group: wire.TaskCallList = self._read_pickle(wire.GROUP_FILE)
         summaries = json.loads((self._work_dir / wire.CALLS_FILE).read_bytes())
         self._serializer.main_names.update(group["main_names"])
+
         self._output_bytes = 0
         seconds = 0.0
         has_error = bool(self._initializer_error)
         for call, summary in zip(group["calls"], summaries, strict=True):
             if self._initializer_error:
                 break
+
             self._read_files.is_paused = False
             record = self._run_call(*call, summary)
             self._read_files.is_paused = True
             self._calls_left -= 1
             if self._setup["is_replicated"]:
                 del record["seconds"]
+
             self._report_reads(record)
             seconds += record.get("seconds", 0.0)
             is_last = (
@@ -176,12 +184,14 @@ class FunctionWorker:
                 or seconds > group["max_seconds"]
                 or self._output_bytes + len(record.get("value", b"")) > _MAX_GROUP_OUTPUT_BYTES
             )
+
             self._complete(record, summary, max_output_bytes, scan=is_last)
             has_error |= "error" in record
             self._send(wire.SUMMARY_OUTPUT, json.dumps(summary).encode(), b"\n")
             self._send_record(record)
             if is_last or self.is_used_up or self._output_bytes > _MAX_GROUP_OUTPUT_BYTES:
                 break
+
         self._send_record(wire.Footer(initializer_error=self._initializer_error))
         return int(has_error)
 
@@ -295,9 +305,11 @@ class FunctionWorker:
                 f"sandbox.max_output_bytes of {max_output_bytes / (1 << 20):.4g} MiB. "
                 "Return less, or raise that limit.",
             )
+
         if "error" in record:
             summary.pop("result", None)
             summary["error"] = wire.shorten(record["error"])
+
         if self._warnings:
             record["warnings"], self._warnings = self._warnings, []
         if scan or self._written_files.has_changes:

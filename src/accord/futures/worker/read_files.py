@@ -130,6 +130,7 @@ class ReadFiles:
         module = frame.f_globals.get("__name__") or ""
         if module.startswith(_IMPORT_MODULES):
             return
+
         exists = self._access(path, os.F_OK)
         is_own_code = module == "__main__" or frame.f_code.co_filename.startswith(self._root)
         is_mirrored = path.startswith(self._root + "/")
@@ -139,6 +140,7 @@ class ReadFiles:
             _add_bounded(self._missed, path)  # the caller may have a cache that it has not sent
         if not is_own_code and path.endswith((".py", ".pyc")):  # as for a traceback
             return
+
         if access == "stat":
             reads_size = is_own_code and function in _STAT_FUNCTIONS
             access = "read" if reads_size and not self._access(f"{path}/", os.F_OK) else "check"
@@ -146,12 +148,14 @@ class ReadFiles:
             if is_mirrored:
                 _add_bounded(self._found, path)
             return
+
         is_search = access == "list" or not (exists or module in _OVERWRITING_MODULES)
         if is_mirrored and is_search:
             self._written_files.note_search(path)
         if access == "check" and not is_own_code:
             _add_bounded(self._probed, path)
             return
+
         if not exists:
             _add_bounded(self._missed, path)
         elif access == "list" and len(self._listed) < _MAX_PATHS_PER_CALL:

@@ -68,6 +68,7 @@ class WrittenFiles:
             how = "mkdir"
         else:
             return
+
         self._note_argument(path, how)
 
     def _note_argument(self, path: Any, how: str) -> None:
@@ -121,6 +122,7 @@ class WrittenFiles:
         """
         opened, self._opened = self._opened, {}
         before, self._known = self._known, dict(self._scan(self._root))
+
         files = [
             (path.removeprefix(self._root), how, b"")
             for path, how in opened.items()
@@ -133,6 +135,7 @@ class WrittenFiles:
             and "/." not in path  # libraries keep caches in hidden directories
             and os.path.isfile(path)
         ]
+
         # joblib deletes the results of a function that has changed, and so does the caller.
         code_files = [path for path in opened if path.endswith(f"/{JOBLIB_CODE_FILE}")]
         cleared = tuple(path.removesuffix(JOBLIB_CODE_FILE) for path in code_files)
@@ -141,6 +144,7 @@ class WrittenFiles:
                 continue
             notices.append(f"deleted {os.path.relpath(path)}, but only in the sandbox")
             record.setdefault("deleted", []).append(path.removeprefix(self._root))
+
         for path, state in sorted(self._known.items()):
             if before.get(path) == state and opened.get(path) != "replace":
                 continue
@@ -148,6 +152,7 @@ class WrittenFiles:
             how = self._classify_write(path, opened, old_size)
             self.written_bytes += state[0] - old_size
             start = old_size if how == "append" else 0
+
             if state[0] - start > max_bytes:
                 notices.append(
                     f"wrote {os.path.relpath(path)}, which does not come back: "
@@ -155,16 +160,19 @@ class WrittenFiles:
                 )
                 record.setdefault("oversized", []).append(path.removeprefix(self._root))
                 continue
+
             with open(path, "rb") as file:
                 file.seek(start)
                 data = file.read()
             name = path.removeprefix(self._root)
             files.append((name, how, data))
+
             if how == "modify" and path in self._checksums:
                 record.setdefault("base_checksums", {})[name] = self._checksums[path]
             prefix_checksum = self._checksums.get(path, 0) if start else 0
             self._checksums[path] = zlib.crc32(data, prefix_checksum)
             max_bytes -= state[0] - start
+
         if len(notices) > _MAX_NOTICES:
             notices[_MAX_NOTICES:] = [f"changed {len(notices) - _MAX_NOTICES} more files in vain"]
         record["files"] = files
