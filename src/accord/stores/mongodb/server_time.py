@@ -89,11 +89,9 @@ def reconcile_time(
     ):
         # The local clock may be off by seconds, so it can only reveal a large error in the server's.
         likely = max(lower_bound, expected)
-        now = (
-            likely
-            if now > likely + (MAX_CLOCK_SKEW_SECONDS if reliable else RECENT_AGREEMENT_SECONDS)
-            else now
-        )
+        tolerance = MAX_CLOCK_SKEW_SECONDS if reliable else RECENT_AGREEMENT_SECONDS
+        if now > likely + tolerance:
+            now = likely
 
     if now != reading.at - offset:
         offset = reading.at - now
