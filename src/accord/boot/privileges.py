@@ -79,21 +79,28 @@ def _needs_of(service: str, settings: Settings) -> _Needs:
     if service == "judicator":
         owned = [own_dir, layout.root / "store", layout.root / "assimilated"]
         owned += [node_directory(settings)] if judicator.join else []
-        return _Needs(owned, [], [], [judicator.port, judicator.metrics_port])
+        return _Needs(
+            owned=owned, read_only=[], copied=[], ports=[judicator.port, judicator.metrics_port]
+        )
 
     if service == "proxy":
-        return _Needs([], [own_dir, layout.service_dir("gateway")], [config], [gateway.port])
+        return _Needs(
+            owned=[],
+            read_only=[own_dir, layout.service_dir("gateway")],
+            copied=[config],
+            ports=[gateway.port],
+        )
 
     debug = debug_service_settings(gateway)
     return _Needs(
-        [own_dir, layout.run_dir / uwsgi.METRICS_DIR_NAME],
-        [
+        owned=[own_dir, layout.run_dir / uwsgi.METRICS_DIR_NAME],
+        read_only=[
             Path(local_judicator_address(settings)).parent,
             layout.run_dir / uwsgi.RELOAD_FILE_NAME,
             layout.run_dir / uwsgi.STOPPING_FILE_NAME,
         ],
-        [config, layout.run_dir / uwsgi.INI_FILE_NAME],
-        [0 if gateway.uses_proxy else gateway.port, debug.port if debug else 0],
+        copied=[config, layout.run_dir / uwsgi.INI_FILE_NAME],
+        ports=[0 if gateway.uses_proxy else gateway.port, debug.port if debug else 0],
     )
 
 
