@@ -123,6 +123,7 @@ class Grader:
             allow_unisolated=allow_unisolated,
             starts_in_reasoning=starts_in_reasoning,
         )
+
         task_options = _read_task_options(dict({} if limits is None else limits), environment)
         self._options = GraderOptions(
             task=_add_time_options(task_options, time_factor, min_time_limit, max_timeouts),
@@ -141,6 +142,7 @@ class Grader:
             outage_timeout=outage_timeout,
             ttl=ttl,
         )
+
         self._tokens_by_url = _resolve_servers(url, token)
         self._id = new_idempotency_key()
         self.__name__ = name  # TRL names a reward's metrics after its function

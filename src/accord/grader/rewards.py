@@ -200,8 +200,10 @@ class RewardPipeline:
                 problems[index] = problem
             else:
                 rewards[index] = self._skip_or_raise(index, problem)
+
         self._check(self, problems.values())
         decisions = self._session.validator.decide(list(problems.values()))
+
         programs: dict[int, ProgramToJudge] = {}
         for (index, problem), decision in zip(problems.items(), decisions, strict=True):
             if objection := self._find_objection(problem, decision):
@@ -209,6 +211,7 @@ class RewardPipeline:
                 continue
             if problem.missing_tests:
                 self._warn_once(MISSING_TESTS_WARNING)
+
             tags = self._options.read.reasoning_tags
             code = problem.tests.extract_code(all_replies[index], problem.language, tags)
             program = self._plan_reply(problem, decision, code, index)
@@ -217,6 +220,7 @@ class RewardPipeline:
                 rewards[index] = _label(reward, self._explain_unisolated(decision.isolation))
             else:
                 programs[index] = program
+
         statuses = [reward.status for reward in rewards.values()]
         labels = call.build_batch_labels(
             replies=len(rows), no_code=statuses.count("no_code"), skipped=statuses.count("skipped")
@@ -369,6 +373,7 @@ class RewardPipeline:
     def _build_reward(self, program: ProgramToJudge, credit: Credit) -> Reward:
         outcome = credit.run.outcome
         seconds = self._session.builder.choose_seconds(program)
+
         reason = PASSED_MESSAGE if outcome.passed else write_reason(credit.run)
         if credit.note:
             reason += f" {credit.note}"
@@ -376,9 +381,11 @@ class RewardPipeline:
             reason += f" The limit is {seconds:g} s, from the time of the problem's solution."
         if outcome.sandbox == "landlock" and names_denial(reason):
             reason += f" {LANDLOCK_ADVICE}"
+
         failure = cast(RewardStatus, outcome.failure_kind.replace(" ", "_"))
         if not self._options.partial_credit and any(0 < test.score < 1 for test in credit.tests):
             self._warn_once(_POINTS_WARNING)
+
         reward = Reward(
             value=credit.score if self._options.partial_credit else float(outcome.passed),
             status="passed" if outcome.passed else failure,
@@ -393,6 +400,7 @@ class RewardPipeline:
             server=self.server,
             task_id=outcome.task_id,
         )
+
         if outcome.sandbox == "none":
             return _label(reward, _NO_SANDBOX_REASON)
         return _label(reward, self._explain_unisolated(program.isolation or outcome.isolation))

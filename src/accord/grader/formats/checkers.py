@@ -36,18 +36,22 @@ def read_checker(source: ProblemSource) -> Fields | None:
     row = source.row
     if (value := row.get("checker")) is None:
         return None
+
     name = row.list_names("checker")[0].rpartition(".")[2]
     if name == "generated_checker":
         return _adapt(convert(value, str, name), "open-r1", source.store)
     if name == "special_judge_program":
         return _read_special_judge(convert(value, str, name), source)
+
     if isinstance(value := row.decode(value), dict):
         return {key: item for key, item in value.items() if item is not None}
+
     text = convert(value, str, name)
     if _FILE_NAME_PATTERN.fullmatch(text):
         return _load_named_checker(text, source)
     if _TESTLIB_INCLUDE_PATTERN.search(text):
         return _read_testlib_checker(text, source)
+
     if len(text) <= MAX_PARSED_CHARS and (error := python_source.find_syntax_error(text)):
         raise DataError(
             f"Its checker is neither a testlib checker nor valid Python: {error}. Save it as a file, "

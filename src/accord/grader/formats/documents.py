@@ -143,6 +143,7 @@ def _read_table(path: Path) -> Iterator[tuple[str, Any]]:
         raise _error(
             str(path), f"reading it needs PyArrow: {format_install_command('parquet')}"
         ) from error
+
     with path.open("rb") as file:
         try:
             if path.suffix == ".arrow":

@@ -157,16 +157,19 @@ class Row:
             name = path.rpartition(".")[2]
             for parent in parents[1:]:
                 self._add_fields(parent)
+
         while isinstance(value := self.decode(value), dict):
             self._add_fields(value)
             if not (inner_name := self._choose_tests(value)):
                 break
             name = inner_name
             value = value[inner_name]
+
         if not name and not {"inputs", "outputs"} <= value.keys():
             if value.keys().isdisjoint(USUAL_NAMES["tests"]):
                 raise self.explain_missing("tests", "It has no field with tests.")
             value = None
+
         for metadata_name in _METADATA_NAMES:
             if isinstance(metadata := decode_text(self.fields.get(metadata_name)), dict):
                 self.fields = metadata | _drop_nulls(self.fields)

@@ -251,8 +251,10 @@ def build_stdin_tests(
         raise DataError(_INTERACTIVE_MESSAGE)
     if not pairs:
         raise DataError(NO_TESTS_MESSAGE)
+
     store = source.store
     pairs = [(_to_text(given), _to_text(expected)) for given, expected in pairs]
+    # The last key makes the order of the tests independent of their order in the row.
     order = sorted(range(len(pairs)), key=lambda n: (n not in public, len(pairs[n][0]), pairs[n]))
     texts = [text for position in order for text in pairs[position]]
     outputs = texts[1::2]
@@ -261,10 +263,12 @@ def build_stdin_tests(
     cases: list[Fields] = [{"stdin": stdin, "expected": next(contents)} for stdin in contents]
     if harness.input_file:
         cases = [case | {"files": {harness.input_file: case["stdin"]}} for case in cases]
+
     checker = read_checker(source)
     comparison = checker or _choose_comparison(source, harness, outputs)
     if harness.output_file:
         comparison = {"file": harness.output_file} | comparison
+
     has_program = checker and checker.get("type") == "program"
     shortest = min(range(len(cases)), key=lambda n: len(texts[2 * n]) + len(outputs[n]))
     return StdinTests(

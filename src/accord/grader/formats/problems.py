@@ -84,11 +84,13 @@ def read_problem(
         tests = layout.read(source)
     except RecursionError as error:
         raise DataError("It is nested too deeply.") from error
+
     if row.get("checker") and not tests.supports_checker:
         raise DataError(
             "It has a checker, but its tests call a function. Write them as Python code that "
             "accepts each right answer."
         )
+
     language, solution_language = _choose_languages(source, tests)
     codes = (tests.extract_code(text, solution_language) for text in solutions[:max_solutions])
     return Problem(
@@ -138,6 +140,7 @@ def _find_solutions(row: Row) -> tuple[str, list[str]]:
     if is_leetcode and not name and "solution" not in row.paths:
         name = "completion"
         value = row.fields.get("completion")
+
     match value := decode_text(value):
         case None:
             value = []
@@ -151,6 +154,7 @@ def _find_solutions(row: Row) -> tuple[str, list[str]]:
             value = [i.get("solution") for i in items if i.get("language") in _CODECONTESTS_PYTHON]
         case {"python": text}:
             value = [text]
+
     if not isinstance(value, list) or not all(isinstance(text, str) for text in value):
         raise DataError(str(row.explain_missing("solution", f"Its field {name} is not code.")))
     return name, value

@@ -102,12 +102,14 @@ def read_scripts(source: ProblemSource, default_setup: str = "") -> ScriptTests:
     value = source.value
     _check_languages([row.get("language"), row.fields.get("programming_language")])
     _check_shape(source)
+
     scripts, interface = _list_scripts(row, value)
     entry_point = row.get("entry_point") or []
     expressions = convert(
         [entry_point] if isinstance(entry_point, str) else entry_point, list[str], "entry_point"
     )
     declared = list(map(script_analysis.read_entry_name, expressions))
+
     seconds = _OTHER_TIMEOUT_SECONDS if isinstance(value, str) else _LIST_TIMEOUT_SECONDS
     for index, script in enumerate(scripts):
         _check_syntax(row, script, "test")
@@ -118,8 +120,10 @@ def read_scripts(source: ProblemSource, default_setup: str = "") -> ScriptTests:
             scripts[index] = f"{script}\ncheck({expressions[0]})"
             is_leetcode = declared == ["Solution"]
             seconds = _LEETCODE_TIMEOUT_SECONDS if is_leetcode else _CHECK_TIMEOUT_SECONDS
+
     setup = row.get_text("setup") or default_setup
     _check_syntax(row, setup, "setup")
+
     memory_bytes = None
     if "class TestCases" in scripts[0] and any(map(row.fields.get, _BIGCODEBENCH_FIELDS)):
         # Its harness does not run the test as a script.
@@ -127,9 +131,11 @@ def read_scripts(source: ProblemSource, default_setup: str = "") -> ScriptTests:
         setup = _BIGCODEBENCH_GLOBALS + setup
         seconds = _BIGCODEBENCH_TIMEOUT_SECONDS
         memory_bytes = _BIGCODEBENCH_MEMORY_BYTES
+
     test = "\n".join(scripts)
     if not _CHECK_PATTERN.search(setup + test):
         raise DataError("Its test has no assertion, so wrong results would pass. Add one.")
+
     scaffold, solution = _build_scaffold(source, test, declared, setup)
     own_code = scaffold.assemble(solution)
     return ScriptTests(
@@ -180,6 +186,7 @@ def _list_scripts(row: Row, value: object) -> tuple[list[str], list[str]]:
         has_definitions = sum(bool(_DEFINITION_PATTERN.search(script)) for script in scripts) > 1
         if not has_definitions and not any(map(_EXIT_PATTERN.search, scripts)):
             scripts = ["\n".join(scripts)]
+
     imports = convert(row.decode(row.fields.get("test_imports") or []), list[str], "test_imports")
     setup = convert(row.fields.get("test_setup_code") or "", str, "test_setup_code")
     return ["\n".join(filter(None, [*imports, setup, script])) for script in scripts], interface
@@ -195,10 +202,12 @@ def _build_scaffold(
     is_leetcode = "Solution" in names or source.name == "functional"
     if is_leetcode:
         setup = _add_nodes(setup, prompt, python_source.list_undefined_names(test) - names)
+
     likely_names = names or python_source.list_undefined_names(test)
     scaffold = Scaffold(entry_points=tuple(sorted(likely_names)), prompt=prompt, setup=setup)
     codes = (extract_code(solution, scaffold.target) for solution in solutions)
     solution = next((code for code in codes if not code.refusal), Code("")).text
+
     if not names:
         program = scaffold.assemble(solution) if solution else ""
         names = script_analysis.guess_entry_points(test, setup, program)
@@ -206,6 +215,7 @@ def _build_scaffold(
         # Such tests run after "from solution import *", so they may leave out some of their imports.
         undefined = python_source.list_undefined_names(test)
         names |= undefined & python_source.list_definitions(solution)
+
     # LeetCode imports the common modules, and so does Skywork-OR1. LeetCodeDataset's prompt has them.
     expects_imports = is_leetcode or source.name == "assert_case"
     lacks_imports = expects_imports and "import *" not in setup + prompt
@@ -231,11 +241,13 @@ def _find_prompt(row: Row, solution: str) -> str:
         messages = [item for value in values if isinstance(value, list) for item in value]
         candidates += [read_message_text(item) for item in reversed(messages) if is_message(item)]
         candidates += [block.code for text in candidates for block in read_answer(text).blocks]
+
     for prompt in filter(_PROMPT_PATTERN.search, candidates):
         if python_source.parse(prompt + solution).body:
             return prompt
         if python_source.add_empty_body(prompt):
             return prompt
+
     if is_body:
         raise DataError(
             "Its solution is only the body of a function, and no prompt has the code before it. "

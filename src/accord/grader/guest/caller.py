@@ -62,6 +62,7 @@ def _call_all(expression: str, request: bytes) -> tuple[list[Any], bool]:
     results: list[Any] = []
     size = 0
     deadline = time.monotonic() + _MAX_CHUNK_SECONDS
+
     for encoded, seconds in marshal.loads(request):  # noqa: S302 - from the test
         arguments = marshal.loads(encoded)  # noqa: S302 - from the test
         _reset_watchdog(seconds)
@@ -70,6 +71,7 @@ def _call_all(expression: str, request: bytes) -> tuple[list[Any], bool]:
         except BaseException as error:  # noqa: BLE001 - the test has it raised again
             _errors.append(error)
             return results, True
+
         if time.monotonic() > deadline:
             break
         if type(results[-1]) not in _IMMUTABLE_TYPES:

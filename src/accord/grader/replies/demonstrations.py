@@ -86,10 +86,8 @@ class _InputTracer:
                 yield from filter(None, self._trace_children(node))
             case ast.Call():
                 yield from self._trace_call(node)
-            case ast.Attribute(
-                value=ast.Attribute(attr="stdin"), attr="write"
-            ):  # another process's
-                return
+            case ast.Attribute(value=ast.Attribute(attr="stdin"), attr="write"):
+                return  # it writes to another process's stdin
             case ast.Name(id="input") if self._has_input_variable:
                 return
             case _ if _get_name(node) in self._input_names and not _is_field(node):

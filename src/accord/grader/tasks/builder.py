@@ -57,6 +57,7 @@ class TaskBuilder:
         """Return the task that judges a program. Raises DataError, and the client's errors."""
         tests = program.problem.tests
         mode = self._get_mode(program)
+
         if program.code.refusal:  # an evaluation has a task for each sample, which its pages count
             files = {"reply.txt": program.code.text}
             fields: Fields = {"execute": {"command": ["false"]}}
@@ -72,11 +73,13 @@ class TaskBuilder:
                 **tests.choose_compile_step(program.language),
                 **self._get_suite(program),
             }
+
             if program.total_seconds < YEAR_SECONDS:
                 # The server checks the total only between test cases, but one may have all tests.
                 limits["wall"] = min(limits["wall"], program.total_seconds)
                 if "cases" in fields:
                     fields["total_timeout"] = program.total_seconds
+
         return {
             "name": f"{program.problem.name}, sample {program.name}",
             "labels": _build_labels(program, mode, code_path=next(iter(files))),

@@ -163,6 +163,7 @@ def find_needs(
     tree = python_source.parse(test)
     names = {*entry_points, *_list_parameters_of_check(tree)}
     classes = [name for name in entry_points if name[0].isupper()]
+
     members: set[str] = set()
     # The results of functions and of Solution's methods are data. An object must not stand in for them.
     if "Solution" in entry_points:
@@ -174,6 +175,7 @@ def find_needs(
         for node in list_nodes(tree)
         if isinstance(node, ast.Call) and _read_last_name(node.func) in names | members
     ]
+
     obstacle = ""
     if len(entry_points) > 1 and not (is_declared or list_named_entry_points(test)):
         obstacle = (
@@ -184,6 +186,7 @@ def find_needs(
         obstacle = "The test applies an operator to an object of the program."
     elif not has_solution:
         obstacle = _find_obstacle(tree, calls, _find_imports(test, own_code, entry_points), names)
+
     return Needs(
         module=find_program_module(test),
         interface=tuple(sorted(members.union(interface))),
@@ -203,6 +206,7 @@ def _expects_changes(tree: ast.Module, calls: Collection[ast.Call]) -> bool:
         for call in calls
     }
     passed = set[str]().union(*variables.values())
+
     for node in list_nodes(tree):
         match node:
             case ast.Expr(value=ast.Call() as call) if variables.get(call):

@@ -153,6 +153,7 @@ class ProblemValidator:
         ]
         runs = self._run("own solutions", programs)
         decisions = {run[0].problem.digest: self._decide_by_solution(*run) for run in runs}
+
         retries = [
             replace(program, isolation=make_unisolated(outcome.isolation.reason or outcome.reason))
             for program, outcome in runs
@@ -162,6 +163,7 @@ class ProblemValidator:
             decision = self._decide_by_solution(program, outcome)
             is_lasting = decision.is_lasting and decisions[program.problem.digest].is_lasting
             decisions[program.problem.digest] = replace(decision, is_lasting=is_lasting)
+
         for digest, results in self._record_slow_solutions(runs).items():
             decisions[digest] = replace(decisions[digest], results=results)
         return decisions

@@ -157,12 +157,14 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
             f"{line['verdict'].replace('_', ' ').capitalize()}. {line['feedback'] or ''}".strip()
         )
     reason = _CHUNK_CALL_PATTERN.sub("A call", reason)
+
     isolation = msgspec.convert(line.get("test_isolation") or {"isolated": True}, TestIsolation)
     labels = line["labels"]
     if UNISOLATED_LABEL in labels and isolation.isolated:  # no function test has reported
         isolation = TestIsolation(isolated=False, reason=labels[UNISOLATED_LABEL])
     if isolation.unsupported:
         reason = f"unsupported: {reason}"
+
     is_bad_input = line["error_class"] == "bad_input"
     if kills_executors := line.get("reason") == Reason.KILLS_EXECUTORS:
         reason = KILLS_EXECUTORS_MESSAGE

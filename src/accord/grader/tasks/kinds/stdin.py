@@ -185,6 +185,7 @@ class StdinTests(Tests, frozen=True, kw_only=True):
     def plan_checker_trials(self, store: ContentStore) -> CheckerTrials | None:
         if self.replay is None:
             return None
+
         cases = [
             case | {"files": {**case.get("files", {}), replay.EXPECTED_PATH: case["expected"]}}
             for case in self.replay.cases
@@ -197,6 +198,7 @@ class StdinTests(Tests, frozen=True, kw_only=True):
             memory_bytes=max(self.memory_bytes, DEFAULT_EXECUTE_LIMITS.memory),
             replay=None,
         )
+
         return CheckerTrials(
             tests=tests,
             right=self._write_replay("") if self.replay.has_outputs else None,
