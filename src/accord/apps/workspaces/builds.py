@@ -352,6 +352,7 @@ class Build:
 
     def _start_workspace(self, setup: Setup) -> Session:
         self._check_wanted()
+
         deadline = self._clock.monotonic() + _STEP_TIMEOUT_SECONDS
         session = None
         while session is None:
@@ -370,6 +371,7 @@ class Build:
                 if self._clock.monotonic() > deadline:
                     raise
                 self._note_wait(f"Waiting. {error.message}")
+
         session.file_user = "root"
         self._session = session
         return session
@@ -382,6 +384,7 @@ class Build:
             setup = replace(setup, user=self._expand(session, setup, first))
             self._run_command(session, setup, "true")  # fails if there is no such user
             return setup
+
         if step.kind == "WORKDIR":
             arguments = shlex.join(
                 [self._expand(session, setup, first), self._find_ids(session, setup, setup.user)]
@@ -390,10 +393,12 @@ class Build:
                 session, setup, f"set -- {arguments}\n{_WORKDIR_SCRIPT}", "root"
             )
             return replace(setup, cwd=output.strip())
+
         if step.kind == "ENV":
             pairs = zip(step.args[::2], step.args[1::2], strict=False)
             added = {name: self._expand(session, setup, value) for name, value in pairs}
             return replace(setup, env={**setup.env, **added})
+
         if step.kind == "COPY" and step.archive is not None:
             session.run_helper("write", "/tmp/.accord-copy", stdin=self._read_blob(step.archive))  # noqa: S108 - the workspace's
             target = self._expand(session, setup, second)

@@ -120,6 +120,7 @@ def start(path: BuildsPath, body: BuildIn) -> Response:
     user = current_caller().user
     name, tags = services.parse_name(path.name)
     archive = new_pending_blobs(user).resolve_digest(body.archive, "archive")
+
     environments = context.judicator.find_environments(user, body.image, "").all
     is_environment = any(environment.image for environment in environments)
     recipe = builds.Recipe(
@@ -134,6 +135,7 @@ def start(path: BuildsPath, body: BuildIn) -> Response:
         is_for_tasks=True,
         courses=read_request_courses(),
     )
+
     pool = context.judicator.pool_assignments().find_pool(user, recipe.courses)
     snapshot = Snapshot(
         user=user,
@@ -144,6 +146,7 @@ def start(path: BuildsPath, body: BuildIn) -> Response:
         created_at=context.clock.now(),
         expires_at=context.clock.now() + builds.LEASE_SECONDS,
     )
+
     context.judicator.channel.call(WorkspaceCalls.put_snapshot, snapshot)
     builds.Build(context, snapshot, recipe, access.get_request_source()).start()
     return json_response(_describe_build(snapshot), 202)

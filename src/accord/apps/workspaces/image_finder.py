@@ -143,6 +143,7 @@ class ImageFinder:
         call_id = self._services.ids.random_string()
         deadline = self._clock.monotonic() + OUTAGE_TIMEOUT_SECONDS
         failure = Unavailable("No executor responds. See: accord status")
+
         while self._clock.monotonic() < deadline:
             try:
                 host = channel.call(
@@ -166,6 +167,7 @@ class ImageFinder:
                     raise rebuild_error(reply)
                 if reply.outcome is CallState.PENDING or reply.lacks_room:
                     deadline = self._clock.monotonic() + OUTAGE_TIMEOUT_SECONDS
+
             self.wait(_RETRY_SECONDS)
         raise failure
 

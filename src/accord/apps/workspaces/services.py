@@ -221,9 +221,11 @@ def create_workspace(
         **fields,
     )
     _check_workspace(workspace, services.settings.caps.memory)
+
     created = QueuedChannel(services, workspace.id).call(WorkspaceCalls.create_workspace, workspace)
     session = Session(services, created)
     session.on_pull = on_pull
+
     with contextlib.ExitStack() as on_failure:
         on_failure.callback(session.delete)
         with reserve_memory(user, len(encode(created))):
@@ -444,6 +446,7 @@ def capture_setup(session: Session, *, needs_memory: bool) -> Setup:
         if needs_memory:
             raise NotDone("The workspace is paused with its processes. Resume it first.")
         has_memory = not session.workspace.is_checkpoint_current
+
     if has_memory and needs_memory:
         raise NotSupported(
             "Only files can be copied, and this workspace has running processes, code contexts or shared "
@@ -451,6 +454,7 @@ def capture_setup(session: Session, *, needs_memory: bool) -> Setup:
             "that, create the sandbox with the metadata accord.copies=files, or start the server with "
             "--workspaces-copy-files-only."
         )
+
     session.checkpoint()
     setup = session.workspace.setup
     return replace(

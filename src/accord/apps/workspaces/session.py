@@ -198,6 +198,7 @@ class Session:
                     if _is_clients_own(operation):
                         client.note_start(sent_at)
                     client = None  # it is too late to give up
+
                 if reply.outcome is CallState.DONE:
                     return msgspec.msgpack.decode(reply.result, type=result_type)
                 if reply.outcome is CallState.FAILED:
@@ -289,10 +290,12 @@ class Session:
             if self.workspace.sequence:  # it has run before, so the request is not at fault
                 raise _Unplaceable(error.message) from error
             raise
+
         self.check_not_lost()
         workspace = self.workspace
         if workspace.is_paused(self._clock.now()) and not (may_be_paused and workspace.executor):
             raise NotDone(f"The workspace {workspace.id} is paused. Resume it first.")
+
         if self.generation and (workspace.generation != self.generation or not workspace.executor):
             # The sandbox has ended. The call may go to a new one only if it had no effect. An
             # unchanged ``sequence`` proves that: before any effect, the executor marks a current
@@ -306,6 +309,7 @@ class Session:
                     restarts=workspace.loss_count,
                 )
             self.generation = 0
+
         if not workspace.executor:
             raise NoRoom
 

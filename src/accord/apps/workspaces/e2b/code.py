@@ -148,6 +148,7 @@ def _read_events(
             last_text = line[:500] if line and line[:1] != b"{" else last_text
             yield {}
             continue
+
         # The values stay encoded: as objects, a cell's result could take thirty times its size.
         fields = msgspec.structs.asdict(decode_line(line, _Event))
         event = {name: value for name, value in fields.items() if value}
@@ -157,6 +158,7 @@ def _read_events(
             cell = {**cell, "ipython_archive": _upload_ipython(session)}
             _send_cell(session, kernel, cell)
             continue
+
         if fields["type"] in ("stdout", "stderr"):
             event["timestamp"] = int(1e9 * g.services.clock.now())
         if fields["type"] == "count":

@@ -572,6 +572,7 @@ def create_template() -> Response:
         raise Invalid(
             "A sandbox gets less disk here. An administrator can raise workspaces.disk_bytes."
         )
+
     now = context.clock.now()
     build_id = context.ids.random_string()
     snapshot = Snapshot(
@@ -588,6 +589,7 @@ def create_template() -> Response:
         expires_at=now + _UPLOAD_TTL_SECONDS,
     )
     _put(snapshot)
+
     names = {"names": [name], "aliases": [name], "tags": snapshot.tags}
     return plain_json_response(
         {"templateID": name, "buildID": snapshot.id, "public": False, **names}, 202
@@ -631,6 +633,7 @@ def start_build(name: str, build_id: str) -> Response:
             "Accord does not take your credentials for a registry. Leave them out, and ask an administrator "
             f"to add them to workspaces.registry_credentials. {UPLOAD_ADVICE}"
         )
+
     commands = (body.start_cmd or "", body.ready_cmd or "")
     recipe = builds.Recipe(
         image=body.from_image or "",

@@ -134,6 +134,7 @@ def _stream(make_messages: Callable[[], Generator[dict[str, Any]]]) -> Response:
         trailer = {}
         clock = g.services.clock
         sent_at = clock.monotonic()
+
         try:
             with contextlib.closing(make_messages()) as messages:
                 for message in messages:
@@ -151,6 +152,7 @@ def _stream(make_messages: Callable[[], Generator[dict[str, Any]]]) -> Response:
             if status == 502 and g.get("has_started"):
                 text = "The connection to the sandbox ended before the stream completed"
             trailer = {"error": describe_connect_error(status, text)}
+
         yield envelope(trailer, _END_OF_STREAM_FLAG)
 
     return Response(stream_with_context(generate()), content_type="application/connect+json")
@@ -208,11 +210,13 @@ def _follow(process: ProcessInfo) -> Generator[dict[str, Any]]:
     except GeneratorExit:
         _session().abandon(process)
         raise
+
     with contextlib.closing(_session().follow(process)) as outputs:
         for output in outputs:
             for stream, data in output.chunks:
                 name = "pty" if stream == "terminal" else stream
                 yield {"event": {"data": {name: base64.b64encode(data).decode()}}}
+
             if output.end is not None:
                 if output.end.out_of_memory and output.end.exit_code != 0:
                     # Put the note on stderr too, because clients show a failed command's output,
@@ -253,6 +257,7 @@ def start_process() -> Response:
             process.start.tag == data.tag for process in _session().list_processes()
         ):
             raise NameTaken("A running process has this tag. Connect to it, or choose another tag.")
+
         is_shell = config.args[-2:-1] == ("-c",)
         process = _session().start(
             (config.cmd, *config.args),

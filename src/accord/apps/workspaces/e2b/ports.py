@@ -56,10 +56,12 @@ def forward(
         return error_response(501, "Accord does not forward WebSocket connections.")
     if _is_accord_secret(request.args.get("X-Auth-Token", ""), grants):
         return error_response(400, "The program would see your token. Remove it from the address.")
+
     try:
         helper = session.start_helper("connect", port, has_stdin=True, is_visitor=is_visitor)
     except TooLarge as error:
         return error_response(429, error.message)
+
     parser = h11.Connection(h11.CLIENT)
     events = _parse(parser, session.stream_helper(helper))
     try:
@@ -78,6 +80,7 @@ def forward(
         raise BadGateway("The request, or the port's response, is not valid HTTP.") from error
     if head is None:
         raise BadGateway("The port has closed the connection without a response.")
+
     headers = [(name.decode(), value.decode("latin-1")) for name, value in head.headers]
     headers = [pair for pair in headers if _may_pass(*pair, has_own_origin=has_own_origin)]
     if not has_own_origin:

@@ -232,6 +232,7 @@ def _parse_signed_address() -> SignedAddress | None:
     user = query.get("username", "")
     expiry = query.get("signature_expiration")
     signature = query.get("signature", "").replace(" ", "+")
+
     if request.path != "/files" or not signature.startswith("v1_"):
         return None
     if ":" in user or len(path) + len(user) > _MAX_PATH_CHARS:
@@ -241,6 +242,7 @@ def _parse_signed_address() -> SignedAddress | None:
     # The Authorization header would select a user that the signature does not cover.
     if request.authorization is not None and not user:
         return None
+
     operation = "write" if request.method == "POST" else "read"
     return SignedAddress(
         prefix=f"{path}:{operation}:{user}:",

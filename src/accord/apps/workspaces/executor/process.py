@@ -90,6 +90,7 @@ class Process:
         self._container = container
         self._has_dropped_output = False
         self._max_buffered_bytes = max_buffered_bytes
+
         self._status_fd, input_fd, *output_fds = fds
         self._input_fd: int | None = input_fd
         if start.terminal:
@@ -99,18 +100,21 @@ class Process:
             self._streams = dict(zip(output_fds, ("stdout", "stderr"), strict=True))
         for fd in (input_fd, *self._streams):
             os.set_blocking(fd, False)
+
         self._changed = threading.Condition()
         self._input_lock = threading.Lock()
         self._chunks: deque[tuple[str, bytes]] = deque()
         self._refusals = RefusalLog()
         self._refused_hosts: tuple[str, ...] = ()
         self._stderr = RefusalWriter(self._refusals, partial(self._append, "stderr"))
+
         self._first_offset = 0
         self._next_offset = 0
         self._read_offset = 0
         self._taken_offset = 0
         self._read_at = clock.monotonic()
         self._shortened_at = -math.inf
+
         self.started_at = clock.now()
         self._kill_at = container.read_running_time() + start.timeout if start.timeout else math.inf
         self._has_timed_out = False

@@ -138,12 +138,14 @@ class CellRunner:
         self._events.flush()
         self._events.request_id = request["id"]
         _find_new_packages()
+
         archive = request.get("ipython_archive", "")
         needs_copy = not _has_ipython() and not _is_plain_python(request["code"])
         can_use_copy = sys.version_info >= _MIN_PYTHON_FOR_COPY
         if needs_copy and can_use_copy and not archive and not os.path.isdir(_IPYTHON_COPY_DIR):
             self._events.emit("needs_ipython")
             return
+
         self._count += 1
         previous = {name: os.environ.get(name) for name in request["env"]}
         try:
@@ -161,6 +163,7 @@ class CellRunner:
             self._display_figures()
         except BaseException as error:  # noqa: BLE001 - the cell's result
             self._report(error)
+
         for name, value in previous.items():
             os.environ.pop(name, None)
             os.environ.update({} if value is None else {name: value})

@@ -204,8 +204,10 @@ class Repository:
             raise NotFound(
                 f"The image {self._name} ({version}) does not exist, or {alternative}. {UPLOAD_ADVICE}"
             ) from error
+
         for layer in manifest.layers:  # as ``download`` delivers them
             layer.media_type = layer.media_type.removesuffix("+zstd")
+
         own = Content(digest=Digest(hashlib.sha256(document).hexdigest()), size=len(document))
         blobs = {str(d.content.digest): d.content for d in (manifest.config, *manifest.layers)}
         documents = {own: msgspec.json.encode(manifest), manifest.config.content: config}
@@ -348,6 +350,7 @@ class Repository:
         all_headers = {"Accept": ", ".join(_ACCEPTED_TYPES), **headers}
         if authorization:
             all_headers["Authorization"] = authorization
+
         try:
             response = _open_pool(_find_proxy(url)).request(
                 "GET",

@@ -71,6 +71,7 @@ class EndLostAccess:
             workspace_id = entry.name.removeprefix(_GRANTS_PREFIX)
             if self._store.get_value(WORKSPACE_PREFIX + workspace_id) is None:
                 self._store.compare_and_swap(entry.name, None, entry.value)
+
         owners = {
             workspace.id: workspace.user
             for workspace in scan_workspaces(self._store)
@@ -81,6 +82,7 @@ class EndLostAccess:
             is_candidate = token.user in removed and token.role.includes(Role.SUBMITTER)
             if is_candidate and self._accounts.authenticate(token.hash):
                 removed.remove(token.user)
+
         pause = DeadlineChange(seconds=0.0, pause=Expiry.FREEZE)
         for workspace_id, user in owners.items():
             if user in removed:

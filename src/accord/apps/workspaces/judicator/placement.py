@@ -75,11 +75,13 @@ def _explain_unfit(
         return f"lacks a network. {executor.info.no_route_reason}"
     if host is None:
         return ""
+
     image = workspace.setup.image
     if image and (registry := image.repository.partition("/")[0]) not in ("", *host.registries):
         return f"lacks {registry} in workspaces.registries."
     if workspace.is_single_user not in (None, host.is_single_user):
         return "has another value of workspaces.single_user than the workspace started with."
+
     max_memory = count_available(host.max_memory, host.user_share, {}, workspace.user)
     if workspace.setup.memory > max_memory:
         return (
@@ -183,20 +185,21 @@ def _rank_for_image(
         or (host.name, layer.digest) in sent_layers
     )
     missing_bytes = sum(layer.size for layer in image.layers) - cached_bytes
+
     room = count_available(
         host.max_image_bytes, host.user_share, host.image_bytes_by_user, workspace.user
     )
     memory = _count_memory(workspace, host)
     max_memory = count_available(host.max_memory, host.user_share, {}, workspace.user)
     group_memory = min(_GROUP_SIZE * workspace.setup.memory, max_memory // 2)
+
     return _ImageRank(
         has_room=_PULL_EXPANSION * missing_bytes <= max(0, room),
         has_all_layers=not missing_bytes and excess_count < _MAX_EXCESS_WITH_IMAGE,
         is_uncrowded=excess_count < _MAX_EXCESS_WITH_BASE and memory >= group_memory,
         cached_bytes=cached_bytes,
-        free_memory=0
-        if missing_bytes
-        else memory,  # a pull must not depend on each judicator's view
+        # A pull must not depend on each judicator's view.
+        free_memory=0 if missing_bytes else memory,
         tiebreak=_hash_pair(host, image.layers[-1].digest),
     )
 
