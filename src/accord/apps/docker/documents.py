@@ -91,6 +91,7 @@ def describe_container(container: Container) -> dict[str, Any]:
     ports: dict[str, list[dict[str, str]]] = {}
     for port, address, host_port in (f.published for f in container.forwarders):
         ports.setdefault(f"{port}/tcp", []).append({"HostIp": address, "HostPort": str(host_port)})
+
     loss = container.workspace.loss
     return {
         "Id": container.id,

@@ -51,6 +51,7 @@ class Engine:
             warn=self.warn,
             on_removed=self._forget,
         )
+
         self._report = report
         self._lock = threading.RLock()
         self._containers: dict[str, Container] = {}
@@ -59,6 +60,7 @@ class Engine:
         """A client asks for an exec's exit code even after its container has been removed."""
         self._warnings: set[str] = set()
         self._is_closed = False
+
         self._maintenance_pool = ThreadPoolExecutor(_MAX_MAINTENANCE_THREADS)
         self._maintenance: dict[Container, Future[None]] = {}
         self._maintainer = BackgroundLoop("containers", self._maintain, gateway.clock)
@@ -77,15 +79,18 @@ class Engine:
             raise BadRequest(
                 f"Invalid container name ({name}), only {_NAME_PATTERN.pattern} is allowed"
             )
+
         try:
             image = self.images.find(config.image)
         except Missing:  # the harness may count on a pull of an earlier run
             image = self.images.pull(config.image, platform)
         image.check_platform(platform)
         config = config.apply_image(image)
+
         for other in self.list_containers():
             if other.name == name and other.host.auto_remove and other.workspace.loss:
                 other.remove()
+
         with self._lock:
             if self._is_closed:
                 raise DaemonError("The command of accord docker has ended.")
