@@ -65,10 +65,12 @@ def _diagnose(settings: Settings) -> Diagnosis:
             return Diagnosis(_SUBJECT, "warning", detail, remedy)
         place = "on this machine"
         missing = _check_this_machine(settings)
+
     if not (names := [name for libraries in missing.values() for name in libraries]):
         return Diagnosis(
             _SUBJECT, "ok", f"the languages {place} have the libraries that they assume"
         )
+
     remedies = ["Only code benchmarks need them"]
     if environment:
         remedies.append("Add them to the environment")

@@ -181,10 +181,12 @@ def _dispatch(method: str, raw_params: object) -> dict[str, Any]:
         raise _JsonRpcError(
             _UNSUPPORTED_VERSION, "This version of the protocol is not supported.", data=versions
         )
+
     name = params.get("taskId" if method.startswith("tasks/") else "name", "")
     for header, value in (("Mcp-Method", method), ("Mcp-Name", name)):
         if request.headers.get(header, value) != value:
             raise _JsonRpcError(_HEADER_MISMATCH, f"The header {header} differs from the message.")
+
     if method not in _METHOD_HANDLERS:
         status = 404 if version == _CURRENT_VERSION else 200
         raise _JsonRpcError(_METHOD_NOT_FOUND, f"There is no method {method[:50]}.", status)
@@ -236,6 +238,7 @@ def _call_tool(params: Mapping[str, Any]) -> dict[str, Any]:
     app_tool = _list_app_tools().get(name)
     if not (name in TOOLS or app_tool) or not isinstance(arguments, dict):
         raise _JsonRpcError(_INVALID_PARAMS, f"There is no tool {name[:50]}.", 200)
+
     try:
         if app_tool:
             return _text_result(app_tool.call(arguments))
@@ -249,6 +252,7 @@ def _call_tool(params: Mapping[str, Any]) -> dict[str, Any]:
     except (AccordError, HTTPException) as error:
         message = error.message if isinstance(error, AccordError) else error.description
         return _text_result(message or "The tool call failed.", failed=True)
+
     return (
         _task_handle(view)
         if _supports_tasks(params) and not view.status.done and not view.unschedulable
@@ -262,6 +266,7 @@ def _run_program(name: str, arguments: Mapping[str, Any], wait: float) -> TaskVi
     for field in TOOLS[name]["inputSchema"]["required"]:
         if not arguments.get(field):
             raise Invalid(f"{field} is missing.", field=field)
+
     language = str(arguments.get("language") or "python")
     main_file = find_language(language)[0].file
     files = arguments.get("files") or {}
@@ -270,6 +275,7 @@ def _run_program(name: str, arguments: Mapping[str, Any], wait: float) -> TaskVi
         raise Invalid("files must be an object that maps names to strings.", field="files")
     if not isinstance(tests, list) or not all(isinstance(case, dict) for case in tests):
         raise Invalid("tests must be a list of objects with input and expected.", field="tests")
+
     document: dict[str, Any] = {
         "language": language,
         "source": {"files": {**files, main_file: arguments["code"]}}
@@ -286,6 +292,7 @@ def _run_program(name: str, arguments: Mapping[str, Any], wait: float) -> TaskVi
         ]
     else:
         document["outputs"] = ["**"]
+
     task = submit_compat_task("mcp", document, idempotency_key(request))
     trade_upload_slot()
     return wait_until_done(TaskView(task=task, status=status_of(task)), wait, is_synchronous=True)
@@ -302,8 +309,10 @@ def _tool_result(view: TaskView) -> dict[str, Any]:
         return _text_result(describe_unschedulable(view), failed=True)
     if not view.status.done:
         return _text_result(f"Task {task.id} is still {view.status}. Call wait with this id.")
+
     report_isolation(result_of(task))
     body = task_out(current_caller().redact(view), current_services().judicator)
+
     status = display_status_of(body.status, body.verdict)
     parts = [f"Task {task.id}: {status.replace('_', ' ')}"]
     if body.isolation == "none":
@@ -314,10 +323,12 @@ def _tool_result(view: TaskView) -> dict[str, Any]:
         parts.append(f"exceeded the {body.limit} limit")
     elif body.signal:
         parts.append(f"killed by signal {body.signal}")
+
     for name in ("compile_stdout", "compile_stderr", "stdout", "stderr"):
         if output := getattr(body, name):
             parts.append(f"{name}:\n{output}")
     parts += [f"{name} is {problem} on the server" for name, problem in body.unreadable.items()]
+
     if body.feedback:
         parts.append(body.feedback.message)
     if body.cases:
@@ -327,6 +338,7 @@ def _tool_result(view: TaskView) -> dict[str, Any]:
         parts.append(body.sandbox_advice)
     if failed := view.status in (Status.FAILED, Status.CANCELLED):
         parts.append(explain_task(view))
+
     return _text_result("\n".join(parts), failed=failed, structuredContent=short_form(body))
 
 

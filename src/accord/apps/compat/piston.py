@@ -162,6 +162,7 @@ def _to_semver(version: str) -> str:
 def execute() -> Response:
     """Run a program and respond with its output."""
     body = ExecuteRequest.model_validate(request.get_json(force=True))
+
     runtime = next((r for r in _iter_runtimes() if body.language.lower() in r.entry.names), None)
     language = runtime.name if runtime else ""
     versions = runtime.list_versions(installed_versions(_API_NAME)) if runtime else []
@@ -169,6 +170,7 @@ def execute() -> Response:
     if runtime is None or version is None:
         hint = f". {install_hint(runtime.preset.name)}" if runtime and not versions else ""
         raise Invalid(f"{body.language[:50]}-{body.version} runtime is unknown{hint}")
+
     files, sources = _name_files(body.files, runtime)
     runner = _build_runner(runtime, sources)
     limits = _stage_limits(
@@ -180,6 +182,7 @@ def execute() -> Response:
         body.compile_memory_limit,
         _DEFAULT_COMPILE_MILLISECONDS,
     )
+
     stdin = body.stdin or ""
     document = {
         **runner.task_fields(files, limits | build_limits(output=MAX_OUTPUT_BYTES), compile_limits),
@@ -187,9 +190,11 @@ def execute() -> Response:
         "stdin": stdin if stdin.endswith("\n") else f"{stdin}\n",
         "args": body.args,
     }
+
     task = run_compat_task(_API_NAME, document)
     if (result := reported_result(task)) is None:
         return plain_json_response({"message": explain_missing_result(task)}, 500)
+
     stages = _stage_results(runner, result)
     stages["run"]["message"] = append_advice(stages["run"]["message"], advise_on_task(task))
     return plain_json_response({**stages, "language": language, "version": _to_semver(version)})
@@ -292,6 +297,7 @@ def _stage_results(runner: Runner, result: Result) -> dict[str, Any]:
 def _stage_result(step: StepResult) -> dict[str, Any]:
     stdout = read_output_text(step.stdout)
     stderr = read_output_text(step.stderr)
+
     number: int | None = signal.SIGKILL.value
     status: str | None
     if step.limit in ("wall", "cpu"):
@@ -309,6 +315,7 @@ def _stage_result(step: StepResult) -> dict[str, Any]:
     else:
         status = "RE" if step.exit_code else None
         message = f"Exited with error status {step.exit_code}"
+
     return {
         "stdout": stdout,
         "stderr": stderr,

@@ -141,6 +141,7 @@ def config_info() -> Response:
     settings = current_services().settings
     defaults = DEFAULT_EXECUTE_LIMITS
     caps = settings.caps
+
     disabled = (
         "enable_per_process_and_thread_memory_limit enable_per_process_and_thread_time_limit enable_network "
         "maintenance_mode redirect_stderr_to_stdout use_docs_as_homepage"
@@ -152,6 +153,7 @@ def config_info() -> Response:
         "disable_implicit_base64_encoding"
     )
     zeroed = "callbacks_max_tries callbacks_timeout cpu_extra_time submission_cache_duration"
+
     return plain_json_response(
         {
             **dict.fromkeys(disabled.split(), False),

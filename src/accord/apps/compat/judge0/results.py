@@ -65,6 +65,7 @@ def _request_fields(task: Task) -> dict[str, Any]:
     labelled = {name: _parse_label(task.labels.get(f"judge0.{name}")) for name in LABELLED_FIELDS}
     if find_language(labelled["language_id"]) is None:  # a task of another API
         labelled["language_id"] = MULTI_FILE_ID
+
     assimilation = spec.assimilate
     has_callback = assimilation.handler == CALLBACK_ASSIMILATOR
     file = get_language(labelled["language_id"]).runner.file

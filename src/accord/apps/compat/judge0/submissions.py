@@ -132,6 +132,7 @@ def _describe(error: ErrorDetails) -> str:
 def _find_errors(submission: Judge0Submission) -> dict[str, str]:
     settings = current_services().settings
     errors = {}
+
     language = find_language(submission.language_id)
     if language is None:
         errors["language_id"] = f"language with id {submission.language_id} doesn't exist"
@@ -141,11 +142,13 @@ def _find_errors(submission: Judge0Submission) -> dict[str, str]:
         errors["compiler_options"] = (
             "setting compiler options is only allowed for compiled languages"
         )
+
     is_project = submission.language_id == MULTI_FILE_ID
     if is_project == bool(submission.source_code.strip()):
         errors["source_code"] = "must be blank" if is_project else "can't be blank"
     if is_project and not submission.additional_files:
         errors["additional_files"] = "can't be blank"
+
     for field, (limit, unit) in _LIMIT_BY_FIELD.items():
         highest = getattr(settings.caps, limit) // unit
         if field in submission.model_fields_set and getattr(submission, field) > highest:
@@ -165,12 +168,14 @@ def _task_document(submission: Judge0Submission) -> dict[str, Any]:
     limits = build_limits(**{"wall": max(DEFAULT_WALL_SECONDS, requested["cpu"]), **requested})
     if submission.max_file_size == 0:
         limits["file"] = 0
+
     if submission.stack_limit or submission.redirect_stderr_to_stdout:
         # Errors of ulimit are ignored. It fails only if the stack limit is above the memory limit,
         # which then bounds the stack instead.
         stack = f"ulimit -s {submission.stack_limit} 2>&-; " if submission.stack_limit else ""
         redirect = " 2>&1" if submission.redirect_stderr_to_stdout else ""
         runner = runner.wrap(f'{stack}exec "$@"{redirect}', limits)
+
     files = {runner.file: _read_content(submission, "source_code")} if runner.file else {}
     document = runner.task_fields(files, limits, {})
     if submission.additional_files:
@@ -184,6 +189,7 @@ def _task_document(submission: Judge0Submission) -> dict[str, Any]:
             path: {"base64": base64.b64encode(script).decode()}
             for path, script in scripts.files.items()
         }
+
     if runner.compile:
         document["compile"]["args"] = _split_arguments(submission, "compiler_options")
     if submission.expected_output is not None:
@@ -195,6 +201,7 @@ def _task_document(submission: Judge0Submission) -> dict[str, Any]:
         document |= {"cases": [{}] * submission.number_of_runs, "stop_at_failure": True}
     if url := submission.callback_url:
         document["assimilate"] = {"handler": CALLBACK_ASSIMILATOR, "options": {"url": url}}
+
     labels = submission.model_dump(include=set(LABELLED_FIELDS), exclude_none=True)
     return {
         **document,

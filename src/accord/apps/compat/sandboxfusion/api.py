@@ -149,15 +149,16 @@ def run_code() -> Response:
         {_task_path(path): content for path, content in files.items()},
         _copy_script(files, body.fetch_files),
     )
+
     outputs = [glob.escape(_task_path(path)) for path in body.fetch_files]
     try:
         task = run_compat_task(API_NAME, {**fields, "stdin": body.stdin, "outputs": outputs})
-    # Respond with an HTTP error, since training jobs turn the status SandboxError into a reward of
-    # 0.
     except Unschedulable as error:
+        # Respond with an HTTP error, since training jobs turn the status SandboxError into a reward of 0.
         raise Invalid(error.message, field="language") from error
     if (result := reported_result(task)) is None:
         return plain_json_response(error_response(explain_missing_result(task)))
+
     fetched = {
         path: base64.b64encode(read_output(content)).decode()
         for path in body.fetch_files

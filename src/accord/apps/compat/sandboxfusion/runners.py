@@ -207,6 +207,7 @@ def build_program(
         runner = msgspec.structs.replace(runner, file=f"{match[1] if match else 'Main'}.java")
     else:
         runner = _avoid_name_clash(runner, files)
+
     limits = build_limits(
         wall=resources.run_seconds,
         cpu=resources.run_seconds * _CPUS_PER_PROGRAM,
@@ -218,6 +219,7 @@ def build_program(
     # The original does not apply compile_timeout to a compiler that is part of the run.
     seconds = None if runner.hides_compile else resources.compile_seconds
     compile_limits = build_limits(wall=seconds, cpu=(seconds or 0) * _CPUS_PER_PROGRAM)
+
     runner = runner.wrap(wrapper, limits) if wrapper else runner
     source = {} if language == "junit" and not code else {runner.file: code}
     return Program(runner, runner.task_fields({**files, **source}, limits, compile_limits))

@@ -194,6 +194,7 @@ def _plan(language: str, code: str, config: Config) -> tuple[Suite, Schedule]:
     extra = config.extra
     tests = _read_tests(data)
     kind = tests[0].type or ("function_call" if tests[0].fn_name else "stdin_stdout")
+
     is_in_process = language == "python" and isinstance(config.provided_data.test_cases, dict)
     total_seconds = min(extra.total_timeout or (1000 if is_in_process else 300), YEAR_SECONDS)
     is_slow = kind == "stdin_stdout" and not is_in_process and language not in ("cpp", "go", "java")
@@ -202,6 +203,7 @@ def _plan(language: str, code: str, config: Config) -> tuple[Suite, Schedule]:
     if is_in_process:
         seconds = min(max(1, int(resources.run_seconds)), total_seconds + 0.1)
         resources = msgspec.structs.replace(resources, run_seconds=seconds)
+
     if kind == "function_call":
         calls = [_function_test(test, data.field_of(n, "fn_name")) for n, test in enumerate(tests)]
         suite = function_suite(language, code, calls, resources)
@@ -211,6 +213,7 @@ def _plan(language: str, code: str, config: Config) -> tuple[Suite, Schedule]:
             name = extra.special_judge_language or "python"
             check_language(name, "config.extra.special_judge_language")
             judge = build_special_judge(extra.special_judge_program, name)
+
         texts = [
             (
                 _read_text(test.input, "stdin", data.field_of(n, "input")),
@@ -221,6 +224,7 @@ def _plan(language: str, code: str, config: Config) -> tuple[Suite, Schedule]:
         # The ScaleBox worker's sys.stdin is a text file, which translates line endings.
         if is_in_process:
             texts = [(stdin.replace("\r\n", "\n").replace("\r", "\n"), out) for stdin, out in texts]
+
         program = build_program(language, code, resources)
         suite = stdio_suite(
             program,
@@ -233,6 +237,7 @@ def _plan(language: str, code: str, config: Config) -> tuple[Suite, Schedule]:
         raise Invalid(
             "type must be stdin_stdout, function_call or assert.", field=data.field_of(0, "type")
         )
+
     return suite, Schedule(bool(extra.run_all_cases), total_seconds, is_in_process)
 
 

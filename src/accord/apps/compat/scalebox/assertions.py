@@ -159,6 +159,7 @@ def _python_suite(
     """Return the suite that runs ``test`` on the code. Both see the names of ScaleBox's prelude."""
     main = python_prelude(code + test) + _PYTHON_LOADER
     program = build_program("python", main, resources, {"solution.py": code})
+
     tester: dict[str, Any] = {
         "protocol": "python",
         "limits": {name: program.fields["limits"][name] for name in ("wall", "cpu")},
@@ -168,10 +169,12 @@ def _python_suite(
     # An entry point may be an expression such as Solution().add, of which the first name counts.
     if entry := _NAME_PATTERN.match(entry_point.strip()):
         entry_points.append(entry[0])
+
     # The prelude is slow, so the test gets it only if it uses a name from typing or collections.
     # Standard modules are available to a test without it.
     if _PRELUDE_NAME_PATTERN.search(test):
         tester["source"] = {"files": {HELPERS_PATH: _PYTHON_PRELUDE}}
+
     interface = isolation.interface
     if isolation.isolated and (methods := _ATTRIBUTE_PATTERN.findall(entry_point)):
         interface = [*methods, *(interface or ())]
@@ -189,12 +192,14 @@ def _extract_function(language: str, completion: str, tests: AssertTests) -> str
         raise Invalid(
             f"Tests of the type assert need one of: {supported}.", field="config.language"
         )
+
     code = extract_first_block(completion, language)
     if language == "cpp":
         code = _cut_at(code, "int main()")
     if language == "java" and "public class Main {\n" in code:
         code = code.replace("public class Main {\n", "class Solution {\n")
         code = code.replace("public static void main(String[] args)", "")
+
     code = _cut_at(code, "# Example usage")
     for token in tests.stop_tokens or ():
         if token.startswith("re:"):

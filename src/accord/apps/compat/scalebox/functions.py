@@ -178,11 +178,13 @@ def function_suite(
     ]
     if language == "python":
         return _python_suite(code, tests, resources, infos)
+
     if language not in _HARNESSES:
         raise Invalid(
             f"Tests of the type function_call need one of: python, {', '.join(_HARNESSES)}.",
             field="config.language",
         )
+
     harness = _HARNESSES[language]
     # The program prints this marker after a test, which shows that it did not exit early. The code
     # cannot have it hard-coded, because it is the code's own digest.
@@ -191,6 +193,7 @@ def function_suite(
     source = _Template(harness.program).substitute(
         code=code, tests="\n".join(blocks), marker=marker
     )
+
     return Suite(
         program=build_program(language, source, resources),
         cases=[{"stdin": str(index)} for index in range(len(tests))],

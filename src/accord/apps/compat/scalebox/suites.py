@@ -101,10 +101,12 @@ def _iter_tests(suite: Suite, schedule: Schedule) -> Iterator[Json]:
     """
     count = len(suite.cases)
     done = 0
+    # This heap has the times at which the other workers are free. ``now`` is that of the current worker.
     workers = [0.0] * (_WORKERS - 1)
     tests_per_worker = _PYTHON_TESTS_PER_WORKER if schedule.is_in_process else 1
     now = 0.0
     rest = error_response("Total Timeout")
+
     while done < count and now <= schedule.total_seconds:
         task = run_compat_task(API_NAME, _task_document(suite, schedule, done))
         # Raise an error, because reporting the tests as failed would count against the program.
@@ -115,6 +117,7 @@ def _iter_tests(suite: Suite, schedule: Schedule) -> Iterator[Json]:
         if reason_of(task) is Reason.KILLS_EXECUTORS:
             rest = error_response(KILLS_EXECUTORS_MESSAGE) | {"status": "Failed"}
             break
+
         result = result_of(task)
         if result is None:
             rest = error_response(explain_missing_result(task))
@@ -123,9 +126,11 @@ def _iter_tests(suite: Suite, schedule: Schedule) -> Iterator[Json]:
         if result.execute is None:
             rest = report.describe_compile_failure()
             break
+
         runs = _finished_runs(result, done)
         wrong = [run for run in runs if run.result.verdict is Verdict.WRONG_ANSWER]
         accepted = suite.review(wrong) if suite.review and wrong else set()
+
         for run in runs:
             if done and not done % tests_per_worker:
                 now = heapq.heappushpop(workers, now)  # go on with the worker that is free first
@@ -137,6 +142,7 @@ def _iter_tests(suite: Suite, schedule: Schedule) -> Iterator[Json]:
             done += 1
             if is_late:
                 break
+
     yield from ({"passed": False, "exec_info": rest} for _ in range(done, count))
 
 
@@ -184,6 +190,7 @@ class _Report:
         step = self._result.execute or StepResult()
         stdout = self._read(step.stdout, case.stdout)
         stderr = self._read(step.stderr, case.stderr)
+
         verdict = Verdict.OK if is_accepted else case.verdict
         reason = case.feedback.message if case.feedback and not is_accepted else ""
         if run.index in suite.malformed:
@@ -193,6 +200,7 @@ class _Report:
             verdict = Verdict.WRONG_ANSWER
             reason = "The program exited before the end of the test."
         passed = verdict is Verdict.OK
+
         message = reason
         if suite.is_asserted and verdict is Verdict.WRONG_ANSWER:
             is_assertion = case.feedback is not None and case.feedback.check == ASSERTION_CHECK
@@ -201,10 +209,12 @@ class _Report:
             message = "Wrong Answer"
         elif verdict is Verdict.TIME_LIMIT:
             message = "Case Timeout"
+
         ran = command_result(case, verdict, stdout.removesuffix(suite.pass_marker), stderr)
         info = run_response(suite.program.runner, verdict, self._compiled, ran)
         advised = append_advice(message or info["message"], "" if passed else self._sandbox_advice)
         test = {"passed": passed, "exec_info": {**info, "message": advised}}
+
         if isolation := case.test_isolation:
             notes = {} if isolation.isolated else {"reason": isolation.reason}
             if isolation.unsupported:
