@@ -139,10 +139,12 @@ def audit(
         is_kept = [finding.flaws.keys() <= accepted for finding in findings]
         if output:
             write_rows(problems, paths.get(ROWS_ROLE), is_kept, output)
+
     if json:
         flawed = msgspec.to_builtins([finding for finding in findings if finding.flaws])
         print_json({"problems": len(findings), "usable": sum(is_kept), "flawed": flawed})
         return
+
     _print_flaws(findings)
     usable = f"{sum(is_kept):,} of {pluralize(len(findings), 'problem')}"
     lines = [("usable", usable)]

@@ -57,10 +57,12 @@ def count_replies(call: StoredEvaluation, read_results: ResultReader) -> CallSum
         for result, labels in merge_results(call, read_results)
         if result.has_verdict
     ]
+
     failures = Counter({"no code": no_code} if no_code else {})
     for result, copies in judged:
         if not result.passed:
             failures[result.failure_kind] += copies
+
     replies = no_code + sum(copies for _, copies in judged)
     return CallSummary(
         replies=replies,

@@ -103,13 +103,16 @@ def compare_evaluations(
             k,
             partial(summarize, read_results=client.batch_results),
         )
+
         samples = () if problem is None else comparison.get_problem(problem).examples
         examples = [_describe_sample(client, sample) for sample in samples]
         query = without_none(a=comparison.a.batch.id, b=comparison.b.batch.id, k=k, problem=problem)
         page = f"{client.url}/evaluations/compare?{urlencode(query)}"
+
     if json:
         print_json(_describe_comparison(comparison) | {"examples": examples, "page": page})
         return
+
     for warning in comparison.warnings:
         print_error(warning)
     if examples:

@@ -94,6 +94,7 @@ def compare(
     ]
     if not pairs:
         raise Invalid("The evaluations have no problem in common. Choose two of the same data set.")
+
     only_in_a = len(problems_a) - len(pairs)
     only_in_b = len(problems_b) - len(pairs)
     warnings = []
@@ -105,6 +106,7 @@ def compare(
         warnings.append(
             f"Only common problems count. Left out: {only_in_a:,} of A and {only_in_b:,} of B."
         )
+
     by_change = sorted(pairs, key=lambda pair: -abs(pair.difference))
     return Comparison(
         a=a,

@@ -46,11 +46,13 @@ class Judge:
         Jobs that an earlier run of the command left without a verdict go into a further batch.
         """
         outcomes = [NOT_SUBMITTED] * len(jobs)
+
         # The batch's page lists consecutive tasks as one problem, but a file may have them in any order.
         ranks: dict[str, int] = {}
         for job in jobs:
             ranks.setdefault(job.problem.name, len(ranks))
         pending = sorted(range(len(jobs)), key=lambda n: ranks[jobs[n].problem.name])
+
         key = self._key
         while pending:
             names = [(jobs[n].problem.name, jobs[n].name) for n in pending]
@@ -59,9 +61,11 @@ class Judge:
                 tasks=[], open=True, name=self._name, labels=labels, key=key
             )
             self.batch_ids.append(batch.id)
+
             self._complete(batch, [jobs[n] for n in pending])
             for line in self._client.batch_results(batch.id):
                 outcomes[pending[line["index"]]] = read_outcome(line)
+
             # The server closes a batch whose submission was interrupted long ago.
             is_cut_short = not batch.open and batch.total < len(pending)
             was_over = batch.done or batch.status == "cancelling" or is_cut_short

@@ -123,6 +123,7 @@ def show_comparison() -> ResponseReturnValue:
     """Compare two evaluations, and show the code of one problem."""
     if not request.args:
         return redirect(url_for(".index"))
+
     query = ComparisonQuery.model_validate(request.args.to_dict())
     try:
         comparison = compare(
@@ -134,6 +135,7 @@ def show_comparison() -> ResponseReturnValue:
             problem = comparison.get_problem(query.problem)
     except Invalid as invalid:  # shown with the form
         return render_template("comparison.html", query=query, error=invalid.message), 422
+
     return render_template(
         "comparison.html",
         query=query,
@@ -269,6 +271,7 @@ def _build_row(name: str, lines: list[dict[str, Any]]) -> ProblemRow:
         else:
             sample = line["labels"].get(SAMPLE_LABEL, "?")
             failures[outcome.reason].append((sample, line["id"], copies))
+
     return ProblemRow(
         name=name,
         samples=samples,

@@ -148,6 +148,7 @@ class SampleReader:
                     )
                 row = Row(document, self._paths)
                 problem = read_problem(row, self._store, self._options, default_id=problem_id)
+
             for number in numbers:
                 record = records[number]
                 prompts = (*record.prompts, document.get("prompt"))
@@ -157,6 +158,7 @@ class SampleReader:
                     record = msgspec.structs.replace(record, document=line)
                 with locate_errors(record.place):
                     samples[number] = self._build_sample(record, problem)
+
         for number, record in enumerate(records):
             if number not in samples:
                 raise DataError(f"{record.place}: {_explain_missing_problem(record)}")
@@ -169,6 +171,7 @@ class SampleReader:
         )
         if record.own_problem:
             tests.check_copy(*record.own_problem)
+
         reply = record.reply
         tags = self._options.reasoning_tags
         is_opened = any(ends_in_reasoning(prompt, tags) for prompt in record.prompts)
@@ -176,6 +179,7 @@ class SampleReader:
             self.has_unopened_reasoning |= closes_unopened_reasoning(reply, tags)
         elif not record.is_extracted:
             reply = open_reasoning(reply)
+
         code = tests.extract_code(reply, language, tags, is_whole=record.is_whole)
         self._counts[problem.name] += 1
         return Sample(
@@ -232,10 +236,12 @@ def _split(
     is_whole = True if reply_name in _WHOLE_PROGRAM_FIELDS else None
     if not is_whole and "stop_tokens" in document:
         is_whole = False
+
     names = (*Row(document, {}).list_names("id")[:1], "language")
     shared = {name: document[name] for name in names if name in document}
     if problem_id and shared.keys() <= {"language"}:
         shared["task_id"] = problem_id
+
     is_empty_chat = value == [] and reply_name not in (*_WHOLE_PROGRAM_FIELDS, "completions")
     for reply in [value] if is_empty_chat else _list_replies(value):
         line = {**shared, "solution" if is_whole else "completion": reply}

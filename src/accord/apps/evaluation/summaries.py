@@ -105,9 +105,11 @@ def summarize(evaluation: StoredEvaluation, read_results: ResultReader) -> Summa
     """Return the summary. This reads all results of a finished evaluation, and none of another."""
     if not evaluation.is_done:
         return Summary(overview=Overview(no_score_reason="not finished"))
+
     batch = evaluation.batch
     results = [result for result, _ in merge_results(evaluation, read_results)]
     total = max([len(results), *read_numbers(batch.labels, SAMPLE_COUNT_LABEL)])
+
     if unjudged := total - sum(result.has_verdict for result in results):
         reason = f"{pluralize(unjudged, 'sample')} not judged"
         return Summary(overview=Overview(no_score_reason=reason), unjudged=unjudged)
@@ -115,13 +117,16 @@ def summarize(evaluation: StoredEvaluation, read_results: ResultReader) -> Summa
         return Summary(overview=Overview(no_score_reason="a checker's score is out of range"))
     if not results:
         return Summary(overview=Overview(no_score_reason="no samples"))
+
     ks = read_numbers(batch.labels, KS_LABEL) or DEFAULT_KS
     groups = break_down(results, ks)
     if len(groups["language"]) == 1:
         del groups["language"]
+
     by_problem = defaultdict(list)
     for result in results:
         by_problem[result.problem].append(result)
+
     return Summary(
         overview=Overview(score=compute_score(results, ks)),
         base_score=compute_score(results, ks, base=True) if BASE_LABEL in batch.labels else None,
