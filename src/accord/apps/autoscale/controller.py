@@ -96,6 +96,7 @@ class AutoscaleJob:
         """Run one pass over all pools. Always returns 0, since no work is left for an immediate rerun."""
         if self._uptime.record_pass(now) == now:  # another judicator may have led meanwhile
             self._timers = {}
+
         stored = self._pool_handler.list_pools()
         pending = self._count_pending(now)
         for pool in self._pools:
@@ -106,13 +107,16 @@ class AutoscaleJob:
                 pool, "list_machines", partial(self._collect_machines, pool, record, names)
             ):
                 continue
+
             if previous is None:
                 record = _replace(record, desired_size=len(names))
             plan = self._plan(pool, record, names, pending)
+            # The next pool plans only for the tasks that this one leaves.
             pending = plan.unserved
             if self._save_record(previous, plan.record):
                 self._timers[pool.name] = plan.timers
                 self._execute(pool, plan)
+
         self._uptime.record_pass(self._store.now())  # scalers may have taken long to respond
         return 0
 
@@ -158,6 +162,7 @@ class AutoscaleJob:
     ) -> ScalingPlan:
         self._executors.refresh_if_stale()
         now = self._store.now()  # read again: earlier pools may have taken long
+
         running = {name: [*self._running_requirements(name)] for name in names}
         for name, needs in self._list_other_work() if names else ():
             if name in running:
@@ -165,6 +170,7 @@ class AutoscaleJob:
         machines = [
             PoolMachine(name, self._executors.get(name), tuple(running[name])) for name in names
         ]
+
         snapshot = PoolSnapshot(
             now=now,
             machines=machines,

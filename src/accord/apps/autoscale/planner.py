@@ -185,6 +185,7 @@ def plan_pool(
     names = tuple(sorted(m.name for m in snapshot.machines if m.name))
     record = _update_profile(_replace(previous, pool=pool, machine_names=names), snapshot)
     timers = _update_timers(record, previous.machine_names, timers, snapshot)
+
     if (
         snapshot.can_remove_by_name
         and snapshot.now - timers.absent_since.get(_UNNAMED, snapshot.now)
@@ -192,6 +193,7 @@ def plan_pool(
     ):
         # Give up on machines that never appeared.
         snapshot = _replace(snapshot, machines=[m for m in snapshot.machines if m.name])
+
     phases = _removal_phases(
         record, previous.machine_names if snapshot.can_remove_by_name else (), timers, snapshot
     )
@@ -199,8 +201,10 @@ def plan_pool(
     out_of_service = sum(
         m.name not in phases and not _is_active(m, None) for m in snapshot.machines
     )
+
     demand = _estimate_demand(record, active, out_of_service, timers, snapshot)
     change = _choose_size(record, timers, snapshot, phases, active, out_of_service, demand)
+
     removable = [
         m.name
         for m in snapshot.machines
@@ -223,10 +227,12 @@ def plan_pool(
         pinned_size=record.pinned_size,
         dry_run=pool.dry_run,
     )
+
     record = _replace(_append_decision(record, decision), desired_size=change.desired)
     timers = _replace(timers, cooldown_window=change.cooldown_window)
     if pool.dry_run:
         return ScalingPlan(record, timers, unserved=snapshot.pending)
+
     phases |= dict.fromkeys(change.resume, RemovalPhase.RESUMING) | dict.fromkeys(
         change.drain, RemovalPhase.DRAINING
     )
@@ -296,22 +302,26 @@ def _choose_size(
     if not snapshot.can_remove_by_name:  # external scaler: count every machine
         needed = max(needed + out_of_service if needed else 0, busy)
         current = record.desired_size
+
     target = (
         min(max(needed, pool.minimum), pool.maximum)
         if record.pinned_size is None
         else record.pinned_size
     )
+
     if target >= current:
         resume = _choose_to_resume(snapshot.machines, phases, target - current)
         start = min(
             target - current - len(resume), max(pool.maximum, target) - len(snapshot.machines)
         )
         return _Resize(current, target, start=max(0, start), resume=resume)
+
     since, peak = timers.cooldown_window or (snapshot.now, target)
     peak = max(peak, target)
     cooled_down = record.pinned_size is not None or snapshot.now - since >= pool.cooldown
     if not cooled_down or (busy and not snapshot.can_remove_by_name):
         return _Resize(current, current, (since, peak))
+
     if not snapshot.can_remove_by_name:
         return _Resize(current, peak, (snapshot.now, target))
     drain = _choose_to_drain(active, current - peak)
@@ -389,16 +399,19 @@ def _update_timers(
     """Update since when each machine has been absent or empty."""
     live = [m.name for m in snapshot.machines if _has_live_executor(m)]
     any_started = any(name in timers.absent_since or name not in previous_names for name in live)
+    # Machines without a name share one timer, which restarts whenever a machine comes up.
     carried_over = {n: since for n, since in timers.absent_since.items() if n or not any_started}
     absent = {
         m.name: carried_over.get(m.name, snapshot.now)
         for m in snapshot.machines
         if not _has_live_executor(m)
     }
+
     timed_out = any(
         m.executor is None and snapshot.now - absent[m.name] >= record.pool.max_startup_seconds
         for m in snapshot.machines
     )
+
     empty = [
         m.name
         for m in snapshot.machines
@@ -407,6 +420,7 @@ def _update_timers(
         and m.executor.state is ExecutorState.DRAINING
         and not m.running
     ]
+
     return _replace(
         timers,
         absent_since=absent,
@@ -431,15 +445,18 @@ def _removal_phases(
     # A machine that is gone stays in this phase until its executor has timed out and the executor's
     # record has been deleted.
     phases = dict.fromkeys(sorted(gone), RemovalPhase.REMOVED)
+
     for name, phase in record.removal_phases.items():
         if name in machines and (phase is not RemovalPhase.RESUMING or _is_drained(machines[name])):
             working = phase is RemovalPhase.REMOVED and _is_active(machines[name], None)
             phases[name] = (
                 RemovalPhase.DRAINING if working and _has_live_executor(machines[name]) else phase
             )
+
     for name, since in timers.empty_since.items():
         if snapshot.now - since >= snapshot.drain_settle_seconds:
             phases[name] = RemovalPhase.REMOVED
+
     for name, since in timers.absent_since.items() if snapshot.can_remove_by_name else ():
         if not name or machines[name].running:
             continue
@@ -514,6 +531,7 @@ def _estimate_demand(
             snapshot.pending,
             pending_count,
         )
+
     free = [1.0 - _utilization(m, profile) for m in active]
     used = sum(1.0 - spare for spare in free)
     max_size = pool.maximum - out_of_service if record.pinned_size is None else record.pinned_size
@@ -522,14 +540,17 @@ def _estimate_demand(
     extra = 0.0
     pending_count = 0
     unserved = {}
+
     for needs, count in snapshot.pending.items():
         if not can_serve(record, needs, snapshot.min_isolation, snapshot.assignments):
             unserved[needs] = count
             continue
+
         pending_count += count
         share = _machine_share(needs, profile) / pool.tasks_per_slot
         remaining = count
         on_starting_machines = 0
+
         for index, machine in enumerate(active):
             if machine.executor is None or not violates_anti_affinity(machine.executor, needs):
                 fits = min(remaining, int((free[index] + _EPSILON) / share))
@@ -537,11 +558,15 @@ def _estimate_demand(
                 used += fits * share
                 remaining -= fits
                 on_starting_machines += 0 if _has_live_executor(machine) else fits
+
         fits = min(remaining, int((headroom - extra + _EPSILON) / share))
         extra += fits * share
+        # While the pool cannot grow, leave to other pools every task that would need a new or starting
+        # machine.
         overflow = remaining - fits if growth_works else remaining + on_starting_machines
         if overflow:
             unserved[needs] = overflow
+
     return _Demand(math.ceil(extra - _EPSILON), math.ceil(used - _EPSILON), unserved, pending_count)
 
 
@@ -640,6 +665,7 @@ def _explain_decision(
     pool = record.pool
     desired = change.desired
     current = change.current
+
     if record.pinned_size is not None and desired != current:
         reason = f"An administrator keeps it at {record.pinned_size}."
     elif desired > current and demand.extra_machines:
@@ -656,6 +682,7 @@ def _explain_decision(
         reason = f"For {pool.cooldown:g} s at most {needed}."
     else:
         reason = "" if removable else "There are enough executors."
+
     return f"{reason} Drained executors are empty and stop.".lstrip() if removable else reason
 
 

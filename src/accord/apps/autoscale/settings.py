@@ -115,18 +115,21 @@ def _pool_problem(pool: PoolSettings) -> str:
             f"scaler must be one of {', '.join(SCALER_MODULES)}. To run more tasks on this machine, "
             "remove the pool and raise executor.slots"
         )
+
     if not 0 <= pool.minimum <= pool.maximum:
         return "minimum must lie between 0 and maximum"
     if pool.cooldown < 0 or pool.startup_timeout < 0 or pool.slots < 0:
         return "cooldown, startup_timeout and slots must not be negative"
     if pool.tasks_per_slot < 1:
         return "tasks_per_slot must be at least 1"
+
     if pool.target and not (
         pool.scaler in _ORCHESTRATOR_SCALERS and _SCALER_TARGET_PATTERN.fullmatch(pool.target)
     ):
         return (
             "target is a Deployment or service, as NAME or NAMESPACE/NAME, for kubernetes or swarm"
         )
+
     if (
         SCALER_MODULES[pool.scaler]
         and importlib.util.find_spec(SCALER_MODULES[pool.scaler]) is None

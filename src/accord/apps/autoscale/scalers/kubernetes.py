@@ -142,6 +142,7 @@ class KubernetesScaler:
             f"Deployment {self._deployment_args['name']} in namespace "
             f"{self._deployment_args['namespace']}"
         )
+
         try:
             yield
         except client.ApiException as error:

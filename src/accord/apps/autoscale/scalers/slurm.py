@@ -165,6 +165,7 @@ class SlurmScaler:
                 f"The directory for the jobs' output cannot be created: {error}. Run the judicator as "
                 "a user who may submit jobs, and who has a home directory."
             ) from error
+
         warning_seconds = math.ceil(self._settings.executor.drain + SLURM_STOP_SECONDS)
         options = {
             "partition": pool.partition,
@@ -177,10 +178,12 @@ class SlurmScaler:
             "chdir": "/",
             "output": str(output_path).replace("%", "%%"),
         }
+
         # Accord's options come last, so that they win. Requeueing is disabled, because a requeued
         # job would reuse its executor's name and its join token.
         argv = [*pool.sbatch_options, "--parsable", "--no-requeue", "--nodes=1", "--ntasks=1"]
         argv += [f"--{option}={value}" for option, value in options.items() if value]
+
         job_id = self._run("sbatch", *argv, script=self._build_script(name)).partition(";")[0]
         self._jobs[name] = _Job(job_id.strip(), "PENDING", "None")
 
@@ -252,6 +255,7 @@ class SlurmScaler:
                 f"{program} cannot be run: {error.strerror}. Start Accord on a login node, with Slurm's "
                 "commands on PATH."
             ) from error
+
         if completed.returncode:
             reason = " ".join(completed.stderr.split())[:500].rstrip(".")
             raise Unavailable(f"Slurm refuses to scale pool {self._pool.name}: {reason}.")
