@@ -35,6 +35,7 @@ def create_missing_secrets(namespace: Namespace, pools: Sequence[str]) -> list[s
             Credentials(authority_dir).install(files)
         else:
             create_authority(authority_dir, SystemClock().now())
+
         write_token_files(authority_dir, token_dir, pools)
         fingerprint = ca_fingerprint(load_authority(authority_dir).certificates)
         wanted = {
@@ -44,8 +45,10 @@ def create_missing_secrets(namespace: Namespace, pools: Sequence[str]) -> list[s
             },
             **{f"join-{name}": {"token": (token_dir / name).read_bytes()} for name in holders},
         }
+
     for name in holders:
         _check_join_token(namespace, f"join-{name}", fingerprint)
+
     missing = [name for name in wanted if namespace.read_secret(name) is None]
     for name in missing:
         namespace.create_secret(name, wanted[name])
