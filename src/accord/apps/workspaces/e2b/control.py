@@ -182,13 +182,15 @@ def _summarize(workspace: Workspace) -> dict[str, Any]:
     context = current_services()
     domain = WorkspaceSettings.of(context.settings).domain
     port = request.host.partition(":")[2]
+    if domain and port.isdigit():
+        domain = f"{domain}:{port}"
 
     return {
         "sandboxID": workspace.id,
         "templateID": workspace.template,
         "clientID": "accord",
         "envdVersion": ENVD_VERSION,
-        **({"domain": f"{domain}:{port}" if port.isdigit() else domain} if domain else {}),
+        **({"domain": domain} if domain else {}),
         "startedAt": format_time(workspace.created_at),
         "endAt": format_time(workspace.expires_at),
         "expiresAt": format_time(workspace.deleted_at),
