@@ -339,8 +339,8 @@ def output_check_fields(
         raise CliError("The expected output is missing. Specify it with --expected.", EXIT_USAGE)
 
     fields: TaskFields = {}
+    text = {} if expected is None else {"text": expected.read_bytes()}  # it may be a pipe
     if expected is not None or compare is not None:
-        text = {} if expected is None else {"text": expected.read_bytes()}
         fields["expected"] = {
             **parse_typed_object("--compare", compare or "lines", _EXPECTED_OUTPUT_TYPES),
             **text,
@@ -351,7 +351,6 @@ def output_check_fields(
             raise CliError(
                 "--compare and --checker cannot be combined. Use one of them.", EXIT_USAGE
             )
-        text = {} if expected is None else {"text": expected.read_bytes()}
         fields["expected"] = {"type": "program", **_load_checker(checker), **text}
 
     if interactor is not None:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import re
 import signal
 import sys
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -701,3 +703,16 @@ def test_checks_that_make_no_sense_are_explained(accord, tmp_path, monkeypatch, 
     code, _, err = accord("submit", "main.py", "--url", "http://127.0.0.1:1", *options)
     assert code == 2
     assert message in err
+
+
+def test_a_checker_gets_an_expected_output_that_comes_through_a_pipe(tmp_path):
+    checker = tmp_path / "checker.py"
+    checker.write_text("pass")
+    read_fd, write_fd = os.pipe()
+    os.write(write_fd, b"42\n")
+    os.close(write_fd)
+
+    with os.fdopen(read_fd):
+        fields = output_check_fields(expected=Path(f"/dev/fd/{read_fd}"), checker=checker)
+
+    assert fields["expected"]["text"] == b"42\n"
