@@ -39,10 +39,12 @@ def test_a_sweep_runs_over_its_grid_and_reads_back_as_lines_and_as_a_table(serve
         server, "batch", "submit", "--template", "echo {n} {c} $((10 * {n}))",
         "--param", "n=1..3", "--param", "c=x y,z", "--wait", "--label", "set:sweep",
     )  # fmt: skip
+
     assert result.returncode == 0, result.stderr
     batch_id = result.stdout.decode().strip()
     stderr_lines = result.stderr.decode().splitlines()
     assert parse_progress(stderr_lines[-1]) == (6, 6)
+
     lines = accord(server, "batch", "results", batch_id).stdout.splitlines()
     results = [json.loads(line) for line in lines]
     assert [r["parameters"] for r in results] == [
@@ -50,12 +52,14 @@ def test_a_sweep_runs_over_its_grid_and_reads_back_as_lines_and_as_a_table(serve
     ]
     assert [r["stdout"] for r in results][:2] == ["1 x y 10\n", "1 z 10\n"]
     assert {r["status"] for r in results} == {"success"}
+
     table = accord(server, "batch", "results", batch_id, "--format", "csv").stdout.decode()
     rows = list(csv.DictReader(io.StringIO(table)))
     assert [(row["index"], row["n"], row["c"]) for row in rows][:3] == [
         ("0", "1", "x y"), ("1", "1", "z"), ("2", "2", "x y"),
     ]  # fmt: skip
     assert [row["stdout"] for row in rows] == [r["stdout"] for r in results]
+
     listed = accord(server, "batch", "list", "--label", "set:sweep", "--json").stdout
     assert [json.loads(line)["id"] for line in listed.splitlines()] == [batch_id]
 
@@ -306,6 +310,7 @@ def test_map_uploads_argument_files_and_downloads_output_files(server, tmp_path)
     (tmp_path / "up.py").write_text(
         "import pathlib, sys; p = pathlib.Path(sys.argv[1]); print(p.read_text().upper())"
     )
+
     argv = (
         "map",
         "-q",
@@ -318,15 +323,18 @@ def test_map_uploads_argument_files_and_downloads_output_files(server, tmp_path)
     result = accord(server, *argv, cwd=tmp_path)
     assert (result.returncode, result.stdout) == (0, b"enoowt"), result.stderr
     assert (tmp_path / "in/two.rev").read_text() == "owt"
+
     again = accord(server, *argv[:-1], cwd=tmp_path)
     assert b"--force" in again.stderr
     assert b"accord get" in again.stderr
+
     unmatched = accord(
         server, "map", "-q", "echo >{.}.rev", "--output-files", "*.rev", *argv[-2:], cwd=tmp_path
     )
     assert (unmatched.returncode, unmatched.stderr.count(b"--output-files '**/*.png'")) == (0, 1), (
         unmatched.stderr
     )
+
     elsewhere = accord(server, "map", "-q", "up.py", str(tmp_path / "in/two.txt"), cwd=tmp_path)
     assert elsewhere.stdout == b"TWO\n", elsewhere.stderr
 

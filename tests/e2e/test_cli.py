@@ -187,22 +187,27 @@ def test_ctrl_c_cancels_the_task(server, tmp_path):
 def test_submit_show_logs_list_cancel_retry(server, tmp_path):
     (tmp_path / "main.py").write_text("print(sum(map(int, input().split())))")
     (tmp_path / "input.txt").write_text("30 50")
+
     submitted = ("submit", "main.py", "--stdin", "input.txt", "--name", "summing", "--wait")
     result = accord(server, *submitted, cwd=tmp_path)
     task_id, status = result.stdout.decode().split()
     assert status == "success"
+
     assert accord(server, "logs", task_id).stdout == b"80\n"
     shown = json.loads(accord(server, "show", task_id, "--json").stdout)
     assert shown["name"] == "summing"
     assert shown["explanation"]
     assert b"status success" in b" ".join(accord(server, "show", task_id).stdout.split())
+
     listed = accord(server, "list", "--search", "summing", "--json").stdout
     assert [json.loads(line)["id"] for line in listed.splitlines()] == [task_id]
+
     again = accord(server, "retry", task_id).stdout.decode().strip()
     assert again != task_id
     assert (
         json.loads(accord(server, "show", again, "--wait", "--json").stdout)["retry_of"] == task_id
     )
+
     refused = accord(server, "cancel", task_id)
     assert refused.returncode == 1
     assert refused.stderr.count(b"\n") == 1
@@ -213,11 +218,13 @@ def test_dead_letters_are_listed_and_replayed_with_changes(server, tmp_path):
     task = {"language": "python", "source": "import sys\nsys.exit(9)", "retry": retry_policy}
     _, created = server.post("/api/v1/tasks", task)
     accord(server, "show", created["id"], "--wait")
+
     groups = json.loads(accord(server, "list", "--dead-letters", "--json").stdout)
     (group,) = (item["name"] for item in groups if item["latest"]["id"] == created["id"])
     assert group in accord(server, "list", "--dead-letters").stdout.decode()
     listed = accord(server, "list", "--group", group, "--json").stdout
     assert json.loads(listed)["id"] == created["id"]
+
     fixed, stdin_file = tmp_path / "mended.py", tmp_path / "given"
     fixed.write_text("import sys; sys.exit(sys.stdin.buffer.read() != b'\\xffx')")
     stdin_file.write_bytes(b"\xffx")  # JSON holds no such bytes
@@ -233,6 +240,7 @@ def test_dead_letters_are_listed_and_replayed_with_changes(server, tmp_path):
         "600M",
         *check_options,
     )
+
     for command in (["retry", group], ["retry", created["id"]]):
         fresh = accord(server, *command, *changes).stdout.decode().strip()
         shown = json.loads(accord(server, "show", fresh, "--wait", "--json").stdout)

@@ -67,6 +67,7 @@ def test_a_toolchain_is_stored_once_and_outlives_its_local_copy(install, tmp_pat
         assert installed.returncode == 0, installed.stderr
         if not is_server_first:
             server.start()
+
         with Client(server.url) as client:
             assert client.run("echo 42", language="tiny").stdout == "42\n"
             (archive,) = tmp_path.glob("home/accord-toolchains/*/blobs/*")
@@ -75,6 +76,7 @@ def test_a_toolchain_is_stored_once_and_outlives_its_local_copy(install, tmp_pat
                     p for p in tmp_path.glob(pattern) if p.parent.name != "checksums"
                 )
                 assert local.samefile(on_server)
+
             shutil.rmtree(tmp_path / "home/accord-toolchains")
             task = client.run("wc -c < /toolchains/tiny/library; exit 3", language="tiny")
             assert (task.verdict, task.stdout) == ("runtime_error", f"{1 << 20}\n")

@@ -93,6 +93,7 @@ def test_maintain_keeps_boot_from_restarting_a_service(dedicated_server):
         text=True,
         env=clean_env(),
     )
+
     with holding:
         assert holding.stderr is not None
         assert "is kept stopped" in holding.stderr.readline()
@@ -100,6 +101,7 @@ def test_maintain_keeps_boot_from_restarting_a_service(dedicated_server):
         assert "gateway" not in dedicated_server.pids()
         assert dedicated_server.get("/api/v1/health")[0] == 0
         holding.send_signal(signal.SIGINT)
+
     dedicated_server.wait_healthy()
 
 

@@ -178,6 +178,7 @@ def _attack_from_another_port(browser: Browser, url: str, secret: str) -> None:
         <input name="language" value="python"><input name="source" value="print(1)"></form>
         <script>onload = () => document.forms[0].submit()</script>
     """
+
     cookies: list[str] = []
     with browser.new_context() as context:
         context.on("response", lambda r: cookies.append(r.request.all_headers().get("cookie", "")))
@@ -189,9 +190,11 @@ def _attack_from_another_port(browser: Browser, url: str, secret: str) -> None:
         (login,) = (
             cookie["value"] for cookie in context.cookies() if cookie["name"] == TOKEN_COOKIE
         )
+
         mallory = f"http://{SHARED_HOST}:8081/~mallory"
         page.route(mallory, lambda route: route.fulfill(body=attack, content_type="text/html"))
         cookies.clear()
+
         page.goto(mallory)
         page.wait_for_url(f"{site}/submit")
         assert "another website" in page.locator("body").inner_text()

@@ -119,6 +119,7 @@ class Engine:
         runtime = self.directory / "runc"
         shutil.copyfile(Path(__file__).with_name("runc.py"), runtime)
         runtime.chmod(0o755)
+
         argv = [
             *self.enter_network,
             "/usr/sbin/dockerd",
@@ -132,6 +133,7 @@ class Engine:
         ]
         for option, name in (("data-root", "data"), ("exec-root", "run"), ("pidfile", "pid")):
             argv.append(f"--{option}={self.directory / name}")
+
         path = os.environ["PATH"]
         os.environ["PATH"] = SYSTEM_PATH
         try:
@@ -167,6 +169,7 @@ class Engine:
             f"{name}=={version}",
         ]
         subprocess.run([*argv, "--dest", self.directory], check=True, timeout=BUILD_TIMEOUT_SECONDS)
+
         (archive,) = self.directory.glob("*.tar.gz")
         with tarfile.open(archive) as opened:
             inside = f"{archive.name.removesuffix('.tar.gz')}/src/compose/docker-compose"
@@ -174,6 +177,7 @@ class Engine:
             assert program
             content = program.read()
         assert hashlib.sha256(content).hexdigest() == COMPOSE_SHA256
+
         plugin = self.directory / "config" / "cli-plugins" / "docker-compose"
         plugin.parent.mkdir(parents=True)
         plugin.write_bytes(content)

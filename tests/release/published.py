@@ -68,6 +68,7 @@ class ApiSpec:
         if best is None:
             raise UndocumentedRequest(f"{verb} {path} is not described")
         match, name = best
+
         item = self.all["paths"][name]
         parameters = [
             self._resolve(p)
@@ -79,6 +80,7 @@ class ApiSpec:
             raise UndocumentedRequest(
                 f"{verb} {name} has no parameter {sorted(query_values.keys() - known)}"
             )
+
         body_schema = next((p["schema"] for p in parameters if p["in"] == "body"), None)
         value = json.loads(body) if body else None
         if value is not None and body_schema is None:
@@ -90,6 +92,7 @@ class ApiSpec:
             if verb == "patch":  # its fields are those of what it changes
                 body_schema = item["patch"]["responses"]["200"]["schema"]
             self._check(value, body_schema, name, whole=verb != "patch")
+
         return Operation(name, verb, match.groupdict(), query_values, value)
 
     def _resolve(self, schema: Any) -> Any:

@@ -232,10 +232,12 @@ def toolchain(client: Client) -> Steps:
         "tiny", {**installation, "env": {}, "packages": [], "definition": definition}
     )
     yield
+
     assert (
         take_stdout(client, client.submit("cat /toolchains/tiny/data", language="tiny").id) == text
     )
     yield
+
     client.delete_toolchain("tiny")
 
 

@@ -88,12 +88,14 @@ def fuzz_decoder(replies: Sequence[tuple[str, Any]], rounds: int, seed: int) -> 
     seeds = [create_program().encode([*reply, "", ""]) for reply in replies]
     seeds.append(b'[[],["return",["new",-1,2],"",""],[[-1,["rest",["shared",1]]]],[3],false]')
     donors = [node[index] for data in seeds for node, index in _list_places(json.loads(data))]
+
     outcomes: Counter[str] = Counter()
     for _ in range(rounds):
         reply = _mutate(generator, generator.choice(seeds), donors)
         connection = connect(reply)
         argument, record = [1], Node()
         error = None
+
         try:
             with (
                 contextlib.redirect_stdout(io.StringIO()),
@@ -102,6 +104,7 @@ def fuzz_decoder(replies: Sequence[tuple[str, Any]], rounds: int, seed: int) -> 
                 connection.request("call", argument, record)
         except BaseException as raised:  # noqa: BLE001 - checked below
             error = raised
+
         if isinstance(error, ProgramEnded | Unsupported):
             assert connection.failure is error, reply
             outcomes["rejected"] += 1
@@ -109,6 +112,8 @@ def fuzz_decoder(replies: Sequence[tuple[str, Any]], rounds: int, seed: int) -> 
             assert error is None or is_program_error(error), reply
             assert not isinstance(error, SystemExit | KeyboardInterrupt | StopIteration), reply
             outcomes["accepted"] += 1
+
         assert (argument, vars(record)) == ([1], {"rest": None}), reply
         assert len(connection._channel.requests) == 1, reply
+
     return outcomes

@@ -38,6 +38,7 @@ def accord(
     ):
         stdin_file.write(stdin)
         stdin_file.seek(0)
+
         with _redirect(stdin_file, out, err), pytest.MonkeyPatch.context() as patch:
             for name in [name for name in os.environ if name.startswith("ACCORD_")]:
                 patch.delenv(name)
@@ -45,11 +46,14 @@ def accord(
                 patch.setenv(name, value)
             patch.chdir(cwd or Path.cwd())
             patch.setattr(sys, "argv", ["accord", *argv])
+
             # A command changes the signal handlers and the logging of its process.
             patch.setattr("signal.signal", lambda *_: None)
             patch.setattr(logging.getLogger(), "handlers", [])
+
             with _restore_log_levels():
                 code = run_with_error_handling(cli.run)
+
         out.seek(0)
         err.seek(0)
         return subprocess.CompletedProcess(argv, code, out.read(), err.read())

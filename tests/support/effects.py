@@ -70,6 +70,7 @@ def _effects(before: Task, after: Task, event: Event) -> tuple[Effect, ...]:
     if _is_comparison_ready(after) and not _is_comparison_ready(before):
         effects.append(ComparisonReady(task=after.id))
     effects += _comparison_stop_effects(before, after, event)
+
     newly_unwanted = _needs_no_more_results(after) and not _needs_no_more_results(before)
     for replica in after.replicas:
         if replica.executor is None or replica.registration is None:
@@ -86,6 +87,7 @@ def _effects(before: Task, after: Task, event: Event) -> tuple[Effect, ...]:
                     number=replica.number,
                 )
             )
+
     if after.done_time is not None and before.done_time is None:
         effects.append(TaskEnded(task=after.id))
     return tuple(effects)

@@ -132,11 +132,13 @@ def run_registry(directory: Path, htpasswd: str = "", tls_address: str = "") -> 
         request += ["-addext", f"subjectAltName=IP:{tls_address}"]
         _run(require_program("openssl"), *request, "-out", certificate, "-keyout", key)
         config += f"  tls: {{certificate: '{certificate}', key: '{key}'}}\n"
+
     config += f"storage: {{filesystem: {{rootdirectory: '{directory}/registry'}}}}\n"
     if htpasswd:
         (directory / "htpasswd").write_text(htpasswd)
         config += f"auth: {{htpasswd: {{realm: test, path: '{directory}/htpasswd'}}}}\n"
     (directory / "registry.yml").write_text(config)
+
     argv = [require_program("docker-registry"), "serve", str(directory / "registry.yml")]
     with subprocess.Popen(argv, stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr is not None

@@ -208,22 +208,26 @@ class Lms(LTI1P3PlatformConfAbstract):
         expected = {"scope": "openid", "response_type": "id_token", "response_mode": "form_post"}
         expected |= {"prompt": "none", "redirect_uri": f"{self.tool_url}/lti/launch"}
         assert expected.items() <= request.args.to_dict().items()
+
         name, hint = request.args["login_hint"], json.loads(request.args["lti_message_hint"])
         launch, link = _Launch(_Request(request), self), hint["link"]
         launch.set_user_data(
             f"id-{name}", [ROLE + self.members[name]], name.title(), f"{name}@uni.example"
         )
         launch.set_launch_context_claim(hint["context"], context_title="Algorithms, autumn term")
+
         prefix = f"{_MOODLE_SERVICES}/2" if self.has_moodle_urls else ""
         launch.set_ags(f"{self.url}{prefix}/lineitems?type_id=7", link and self.line_item_url(link))
         # Moodle offers no class list to a course without an activity.
         if self.links or not self.has_moodle_urls:
             launch.set_nrps(f"{self.url}/members")
+
         if link:
             launch.set_resource_link_claim(str(link))
             launch.set_custom_parameters_claim(self.links.get(link, {}).get("custom", {}))
         else:
             launch.set_dl(f"{self.url}/return", extra_data={"opaque": 1})
+
         fields = launch.lti_launch()
         url = fields.pop("launch_url")
         return (
@@ -277,6 +281,7 @@ class Lms(LTI1P3PlatformConfAbstract):
     def _make_app(self) -> Flask:
         app = Flask(__name__)
         app.before_request(self._begin_request)
+
         routes: dict[str, Any] = {
             "/auth": self._authorize,
             "/keys": self.get_jwks,
@@ -293,6 +298,7 @@ class Lms(LTI1P3PlatformConfAbstract):
             "/course/<name>": self._show_frame,
         }
         routes[f"{_MOODLE_SERVICES}/2/lineitems"] = routes["/lineitems"]
+
         for path, view in routes.items():
             app.add_url_rule(path, path, view, methods=["GET", "POST", "PUT"])
         return app

@@ -91,12 +91,14 @@ def build_images() -> None:
     """Build the images of ``INSTANCES``, unless the machine has them."""
     require("root", "mmdebstrap", "umoci", "git")
     _DIRECTORY.mkdir(parents=True, exist_ok=True)
+
     with (_DIRECTORY / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (_DIRECTORY / "oci").exists():
             _run("umoci", "init", "--layout=oci")
             _run("umoci", "new", "--image=oci:empty")
         tags = _run("umoci", "list", "--layout=oci").split()
+
         if "debian" not in tags:
             bootstrap_debian("bookworm", _DIRECTORY / "layer.tar", ["git", "build-essential"])
             _add_layer("empty", "debian")
@@ -106,8 +108,10 @@ def build_images() -> None:
         if "env" not in tags:
             _pack_conda_prefix("opt/miniconda3/envs/testbed", *_TEST_PACKAGES, *_BULK_PACKAGES)
             _add_layer("base", "env")
+
         config = ["--config.workingdir=/testbed", f"--config.env=PATH={_PATH}"]
         _run("umoci", "config", "--image=oci:env", "--no-history", *config)
+
         for instance in INSTANCES:
             if str(instance.number) not in tags:
                 _pack_repository(instance)

@@ -124,6 +124,7 @@ class RunningServer(GatewayClient):
                 env=self._env,
                 text=True,
             )
+
         assert self._process.stdout is not None
         line = self._process.stdout.readline()
         assert line, f"accord up did not start: {self.stderr}"
@@ -131,6 +132,7 @@ class RunningServer(GatewayClient):
         self.url, self.debug_url, self.network_url = (
             startup_info[name] for name in ("url", "debug_url", "network_url")
         )
+
         self.join = startup_info.get("join", "")
         self.token = startup_info.get("token", "")
         self.record_processes()

@@ -30,12 +30,14 @@ class S3Server:
         ]
         ports = dict(zip(services, find_free_ports(len(services)), strict=True))
         key, secret = CREDENTIALS.values()
+
         identity = {
             "name": "test",
             "credentials": [{"accessKey": key, "secretKey": secret}],
             "actions": ["Admin", "Read", "Write", "List"],
         }
         (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
+
         self.url = f"http://127.0.0.1:{ports['s3.port']}"
         self._log = directory / "log"
         self._storage_argv = [
@@ -51,6 +53,7 @@ class S3Server:
             f"-filer=127.0.0.1:{ports['filer.port']}.{ports['filer.port.grpc']}",
             "-port.iceberg=0",
         ]
+
         config = Config(retries={"total_max_attempts": 1})
         self._client = boto3.Session(key, secret).client("s3", endpoint_url=self.url, config=config)
 

@@ -109,13 +109,16 @@ class ScriptedSandbox:
         program = self._provider.program_for(command)
         if program.fails is not None:
             raise program.fails
+
         if command.on_start is not None:
             command.on_start()
         _emit(program, command, stdout, stderr)
         killed = self._wait(program.until, stop) or stop.is_set()
+
         self.files.update(program.files)
         self.modes.update(program.modes)
         self.directories += program.directories
+
         if killed:
             return CommandResult(
                 signal=SIGKILL, wall_time=0.0, cpu_time=0.0, peak_memory=0, killed=True

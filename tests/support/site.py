@@ -247,6 +247,7 @@ def open_site(
         gateway=GatewaySettings(**{"max_body_bytes": 4 << 20, **gateway}),
         sandbox=SandboxSettings(max_archive_bytes=1 << 20, max_archive_entries=100),
     )
+
     store = MemoryStore(clock)
     judicator = JudicatorService(
         store=store,
@@ -259,6 +260,7 @@ def open_site(
         assimilators={"append": AppendAssimilator(directory / "endings")},
         apps=[*judicator_apps(pools), *extensions] if apps else (),
     )
+
     judicator.start()
     try:
         yield Site(judicator, settings, store, clock, apps)

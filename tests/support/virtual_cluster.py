@@ -144,6 +144,7 @@ class VirtualCluster:
     ) -> tuple[ExecutorService, Any]:
         sandbox = ScriptedSandboxProvider(acts) if isinstance(acts, Mapping) else acts
         fields: dict[str, Any] = {"name": name, "slots": 1, "drain": 0.0} | settings
+
         executor = ExecutorService(
             Settings(executor=ExecutorSettings(**fields), sandbox=sandbox_settings),
             self.root / data,
@@ -158,6 +159,7 @@ class VirtualCluster:
             presets=presets or {},
             delivery_timeout=delivery,
         )
+
         self._executors.append(executor)
         if start:
             executor.start()

@@ -254,20 +254,25 @@ def test_a_server_without_a_sandbox_needs_its_token_and_says_so_everywhere():
     with serve(NO_SANDBOX, *option) as server:
         with Client(server.url) as stranger, pytest.raises(Unauthenticated):
             stranger.submit(execute=["true"])
+
         with Client(server.url, server.token) as client:
             task = client.run(execute=["true"])
         assert (task.ok, task.isolation) == (True, "none")
+
         for path in ("/", "/submit", "/sign-in", f"/tasks/{task.id}"):
             headers = {"Authorization": f"Bearer {server.token}"}
             response = urllib3.request("GET", server.url + path, headers=headers)
             assert NO_SANDBOX_NOTICE in response.data.decode()
             assert response.headers["X-Accord-Isolation"] == "none"
+
         shown = run([], f"show {task.id}", XDG_STATE_HOME=server.state_home)
         assert NO_SANDBOX_NOTICE in shown.stderr  # the user's own commands find the token
+
         files = ROOT / "examples/tiny_eval"
         command = f"eval {files}/problems.jsonl {files}/samples.jsonl --output out.jsonl --json"
         summary = json.loads(run([], command, XDG_STATE_HOME=server.state_home).stdout)
         assert (summary["passed"], summary["isolated"]) == (4, 0)
+
     with (
         serve([]) as later,
         Client(later.url, server.token) as client,
@@ -304,6 +309,7 @@ def test_the_advised_sysctl_gives_a_sandbox_with_namespaces():
         eval "$(accord doctor | sed -n 's/.*→.*\\(sudo sysctl.*\\)/\\1/p')"
         accord run hello.py
     """
+
     drop_admin = "setpriv --bounding-set=-sys_admin"  # or the backend bwrap-root would work
     # The second shell starts once the namespace has its ids, and so gets the capabilities.
     argv = [
@@ -314,6 +320,7 @@ def test_the_advised_sysctl_gives_a_sandbox_with_namespaces():
         f'echo; read _; exec {drop_admin} bash -ec "$0" 2>&1',
         script,
     ]
+
     pipe = subprocess.PIPE
     with subprocess.Popen(argv, env=clean_env(), stdin=pipe, stdout=pipe, text=True) as shell:
         assert shell.stdout
@@ -321,4 +328,5 @@ def test_the_advised_sysctl_gives_a_sandbox_with_namespaces():
         for name in ("uid_map", "gid_map"):
             Path(f"/proc/{shell.pid}/{name}").write_text("0 0 100000000")
         output, _ = shell.communicate("\n")
+
     assert output == "user.max_user_namespaces = 15000\n42\n"

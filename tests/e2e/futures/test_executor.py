@@ -143,16 +143,19 @@ def test_cancelled_call_is_cancelled_on_the_server(
             lambda: [b for b in client.batches() if b.id not in older and b.total == len(futures)],
             description="every call is a task",
         )
+
         futures[-1].add_done_callback(lambda _: callback_called.set())
         assert futures[-1].cancel()
         assert callback_called.wait(TIMEOUT_SECONDS)
         with pytest.raises(CancelledError):
             futures[-1].result(0)
         poll_until(lambda: client.batch(batch.id).counts.get("cancelled"))
+
         executor.shutdown(wait=False, cancel_futures=True)
         client.cancel_batch(batch.id)  # those that run already
         for future in as_completed(futures, TIMEOUT_SECONDS):
             assert future.cancelled() or isinstance(future.exception(), TaskFailed)
+
         with pytest.raises(RuntimeError, match="after shutdown"):
             executor.submit(halve, 2)
     assert client.wait_batch(batch.id, TIMEOUT_SECONDS).done

@@ -39,6 +39,7 @@ MODULES = {
 
 def test_functions_use_the_modules_and_files_of_their_project(lab: Lab) -> None:
     lab.write(MODULES)
+
     stdout, _ = lab.run("""
         import dataclasses, functools, pathlib
         from pkg import model
@@ -61,6 +62,7 @@ def test_functions_use_the_modules_and_files_of_their_project(lab: Lab) -> None:
             print(executor.submit(model.divide, 0).exception().__cause__)
             print(*executor.submit(open, "ignored.txt").exception().__notes__)
     """)
+
     assert stdout.startswith("(42, 'table')\n")
     assert f'File "{lab.path}/pkg/model.py", line 11, in divide\n    return 1 / x\n' in stdout
     assert f"did not send {lab.path}/ignored.txt: {lab.path}/.gitignore excludes it" in stdout
@@ -68,6 +70,7 @@ def test_functions_use_the_modules_and_files_of_their_project(lab: Lab) -> None:
 
 def test_prints_warnings_and_files_reach_the_caller(lab: Lab) -> None:
     lab.write({"log.txt": "old\n", ".gitignore": "*.db", "local.db": "precious"})
+
     stdout, stderr = lab.run("""
         import ctypes, logging, os, sys, warnings
         def work(n):
@@ -91,6 +94,7 @@ def test_prints_warnings_and_files_reach_the_caller(lab: Lab) -> None:
             assert sorted(os.listdir("out")) == ["0.txt", "1.txt", "2.txt"]
             assert "local.db without having seen" in str(executor.submit(stray).exception())
     """)
+
     assert sorted(stdout.splitlines()) == ["step 0", "step 1", "step 2", "step C"]
     assert "a log record" in stderr
     assert (lab.path / "made").is_dir()
@@ -104,6 +108,7 @@ def test_prints_warnings_and_files_reach_the_caller(lab: Lab) -> None:
 
 def test_calls_see_the_files_that_were_written_before_their_submission(lab: Lab) -> None:
     lab.write({".gitignore": "*.csv", "c.csv": ""})
+
     stdout, stderr = lab.run("""
         import glob, pathlib
         def init():
@@ -120,6 +125,7 @@ def test_calls_see_the_files_that_were_written_before_their_submission(lab: Lab)
             pathlib.Path("c").touch()
             print(executor.submit(glob.glob, "[c]").result())
     """)
+
     assert stdout == "1\n2\n3\n['c']\n"
     assert "read('b') needs files that have changed" in stderr
     assert (lab.path / "log").read_text() == 4 * "x\n"
@@ -156,12 +162,14 @@ def test_write_that_rests_on_an_outdated_version_fails_and_both_are_kept(lab: La
             for _ in range(2):
                 executor.submit(counter, "counter").result()
     """)
+
     assert stdout.splitlines() == [*6 * ["FileNotShared 2"], "1"]
     assert (lab.path / "counter").read_text() == "xxx"
 
 
 def test_calls_that_coordinate_through_a_file_do_not_both_succeed(lab: Lab) -> None:
     lab.write({"best.py": "#", "state": "", "job": ""})
+
     stdout, _ = lab.run("""
         import os
         from pathlib import Path
@@ -180,6 +188,7 @@ def test_calls_that_coordinate_through_a_file_do_not_both_succeed(lab: Lab) -> N
         errors = [str(future.exception()) for future in futures]
         print(*sorted(f.__name__ for f, error in zip(functions, errors) if "not share" in error))
     """)
+
     assert stdout == "claim edit_source lock rotate\n"
 
 
@@ -237,6 +246,7 @@ def test_call_that_misses_a_file_of_the_caller_fails_also_from_the_cache(lab: La
         {"early.py": "import glob\nALL = glob.glob('../far/*')\ndef count(): return len(ALL)"}
     )
     lab.env["HOME"] = str(lab.path.parent)
+
     script = """
         import early, glob, os, pathlib, shutil
         far = os.path.abspath("../far")
@@ -264,6 +274,7 @@ def test_call_that_misses_a_file_of_the_caller_fails_also_from_the_cache(lab: La
             assert "far/a.csv: it is outside" in str(with_parent.exception())
             print([n for n, f in enumerate(wrong) if "not send" not in str(executor.submit(f).exception())])
     """
+
     assert [lab.run(script)[0] for _ in range(2)] == ["[]\n", "[]\n"]
 
 
@@ -342,15 +353,18 @@ def test_a_virtual_environment_gives_one_environment(
                 f"{info}/RECORD": f"{name}.py,,\n",
             }
         )
+
     lab.write({"helper.py": "def name():\n    import second\n    return second.NAME"})
     lab.python, lab.env["PYTHONPATH"] = [sys.executable, "-S"], str(site)
     before = len(client.environments())
+
     stdout, stderr = lab.run("""
         import first, helper, sys
         for function in (lambda: "none", lambda: first.NAME, helper.name):
             print(Executor().submit(function).result(), file=sys.stderr)
         print(type(Executor(environment=None).submit(helper.name).exception()).__name__)
     """)
+
     before_build, *build, first, second = stderr.splitlines()
     assert (before_build, first, second) == ("none", "first", "second")
     assert "  accord env create NAME first==1.0" in build

@@ -36,6 +36,7 @@ SAMPLES = {
 
 def test_untrusted_calls_return_only_values_descriptions_and_their_own_files(lab: Lab) -> None:
     lab.write(SAMPLES)
+
     stdout, stderr = lab.run("""
         import sys
         def grade(name):
@@ -46,6 +47,7 @@ def test_untrusted_calls_return_only_values_descriptions_and_their_own_files(lab
             for future in executor.submit_all([(grade, [name], {}) for name in names], 5):
                 print("=", ascii(future.exception() or future.result())[:60], file=sys.stderr)
     """)
+
     assert [line[2:] for line in stderr.splitlines() if line.startswith("=")] == [
         r"RemoteError('Escape: \\x1b]0;title')",
         "TaskFailed('The call sent no valid result. Its code may have",

@@ -89,4 +89,5 @@ def test_replies_get_the_names_that_their_harness_provides_but_not_the_solution(
             {"def f(x): return x": 1, "def f(x): return [x]": 0},
         ),
     ]
+
     check_values(Grader(server.url), cases)

@@ -478,6 +478,7 @@ def test_objects_stay_in_the_program_behind_handles(cluster):
         deleted = []
         def count_deleted(): return len(deleted)
     """
+
     test = """
         stack = Stack()
         assert stack.push(1) is stack and not callable(stack) and str(stack) == "[1]"
@@ -494,6 +495,7 @@ def test_objects_stay_in_the_program_behind_handles(cluster):
         else:
             assert False
     """
+
     interface = ("push", "peek", "name", "__getitem__", "__add__")
     assert_passes(cluster, program, test, case={"interface": interface})
 
@@ -527,6 +529,7 @@ def test_test_framework_imports_the_program_and_captures_its_output(cluster):
         "shop/__init__.py": "",
         "shop/prices.py": "def gross(x): return x * 2",
     }
+
     suite = """
         import io, unittest.mock
         from main import *
@@ -538,9 +541,11 @@ def test_test_framework_imports_the_program_and_captures_its_output(cluster):
                 self.assertEqual(output.getvalue(), "Hello")
                 self.assertEqual(prices.gross(2), 4)
     """
+
     test = "unittest.main('suite')"
     source = source_of({"suite.py": suite})
     options = run_reference(cluster, program, test, source=source, modules=("main", "shop"))
+
     result = judge(cluster, {**program, "shop/prices.py": "gross = abs"}, test, **options)
     assert result.feedback is not None
     assert (result.feedback.message, is_isolated(result)) == ("AssertionError: 2 != 4", True)
@@ -558,6 +563,7 @@ def test_failure_names_the_call_and_both_values(cluster):
         "assert f(1) + 1 == 2",
         "assert g(1)",
     )
+
     assert result.feedback == Feedback(
         check="assert",
         message="f(5) returned [5], expected [15].",

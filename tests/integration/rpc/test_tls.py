@@ -354,11 +354,13 @@ def test_executor_reads_only_blobs_of_its_assignments(served: TlsJudicator) -> N
         (run,) = machine.take()
         assigned = run.task.spec.source.files["a"].digest  # type: ignore[union-attr]
         other = next(blob.digest for blob in inputs if blob.digest != assigned)
+
         assert first.read_blob(assigned, 0, 3)
         assert first.blob_size(assigned) == 60_000
         for client, digest in ((first, other), (second, assigned), (second, other)):
             with pytest.raises(Forbidden, match="no task that needs"):
                 client.read_blob(digest, 0, 3)
+
         # Another judicator also serves what this one assigned.
         elsewhere = Authorizer(served.service.served.channel, served.store, tuple).channel_for(
             Peer(role="executor", name="e1")
@@ -366,6 +368,7 @@ def test_executor_reads_only_blobs_of_its_assignments(served: TlsJudicator) -> N
         assert JudicatorStub(elsewhere).read_blob(assigned, 0, 3)
         with pytest.raises(Forbidden):
             JudicatorStub(elsewhere).read_blob(other, 0, 3)
+
         with pytest.raises(Forbidden, match="does not allow search"):
             first.search(TaskQuery())
 

@@ -156,6 +156,7 @@ def test_volunteer_cannot_impersonate_or_make_privileged_calls(lab: Lab, private
     assert name
     assert blob
     other = Report(executor=ExecutorName("lab-1"), registration="s1", sequence=9)  # type: ignore[arg-type]
+
     calls: list[Callable[[], object]] = [
         lambda: client.report(other),
         lambda: client.read_blob(blob.digest, 0, 9),
@@ -169,6 +170,7 @@ def test_volunteer_cannot_impersonate_or_make_privileged_calls(lab: Lab, private
         lambda: client.environments(UserName("alice")),
         lambda: client.ping(),
     ]
+
     for call in calls:
         with pytest.raises(Forbidden):
             call()

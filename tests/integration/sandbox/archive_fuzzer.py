@@ -68,24 +68,29 @@ class _ArchiveFuzzer:
         self.names.append(name)
         if name.endswith(b"/"):
             data = b""
+
         method = self.usually(self.chance.choice((0, 8)), (0, 8, 9, 12, 99))
         deflater = zlib.compressobj(6, zlib.DEFLATED, -15)
         packed = deflater.compress(data) + deflater.flush() if method == 8 else data
         flags = self.usually(self.chance.choice((0, 0x800)), FLAGS)
         streamed = self.chance.random() < 0.2
+
         crc, offset = zlib.crc32(data), len(self.body)
         sizes = (crc, len(packed), len(data))
         local = (0, 0, 0) if streamed else tuple(self.mutate(n, 32) for n in sizes)
-        flags |= 8 if streamed else 0
+        flags |= 8 if streamed else 0  # the checksum and the sizes follow the data
+
         extra = self.zip64_field(len(data), len(packed)) if self.chance.random() < 0.1 else b""
         listed = self.name() if self.chance.random() < self.rate / 3 else name
         head = (20, self.mutate(flags, 16), self.mutate(method, 16), 0, 0, *local)
         lengths = self.mutate(len(listed), 16), self.mutate(len(extra), 16)
         self.body += struct.pack("<4s5H3L2H", b"PK\3\4", *head, *lengths) + listed + extra + packed
+
         if streamed:
             signature = self.chance.choice((b"PK\7\x08", b""))
             width = self.chance.choice(("<3L", "<L2Q"))
             self.body += signature + struct.pack(width, *(self.mutate(n, 32) for n in sizes))
+
         return self.directory_record(name, flags, method, sizes, offset)
 
     def zip64_field(self, *sizes: int) -> bytes:
@@ -103,8 +108,10 @@ class _ArchiveFuzzer:
         if self.chance.random() < 0.2:
             extra = self.zip64_field(size, packed, offset)
             size = packed = offset = 0xFFFFFFFF
+
         mode = self.usually(self.chance.choice(MODES[:3]), MODES) << 16
         comment = b"?" * self.chance.choice((0, 0, 0, 9))
+
         numbers: tuple[int, ...] = (
             20,
             self.mutate(flags, 16),
@@ -121,6 +128,7 @@ class _ArchiveFuzzer:
             0,
         )
         numbers += (mode, self.mutate(offset, 32))
+
         magic = b"PK\1\2" if self.chance.random() >= self.rate / 5 else b"PK\3\4"
         return struct.pack("<4s6H3L5H2L", magic, 788, *numbers) + name + extra + comment
 

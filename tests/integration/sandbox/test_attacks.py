@@ -405,8 +405,10 @@ def test_dangerous_syscalls_are_rejected(sandbox):
         "socket inet6": (41, 10, 2, 0),
         "prlimit64 of itself": (302, 0, 7, 0, 0),
     }
+
     program = SYSCALL_PROGRAM.replace("ORDERS", repr(msgspec.json.encode(syscalls).decode()))
     errors = msgspec.json.decode(python(sandbox, program).out)
+
     expected = dict.fromkeys(syscalls, "EPERM") | {
         "clone3": "ENOSYS",
         "futex WAIT_REQUEUE_PI": "ENOSYS",

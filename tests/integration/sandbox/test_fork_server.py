@@ -309,12 +309,14 @@ def test_arguments_can_be_long(provider):
 def test_no_task_data_remains_in_the_next_tasks_memory(provider):
     secret = "hidden" * 20
     program = f"import os; print(len('{secret}'), os.environ['SECRET'])"
+
     for own in (True, False):
         sandbox = provider.open(0, DISK_BYTES, user="ann")
         sandbox.write("main.py", [program.encode()])
         for env in ({"SECRET": secret}, {"SECRET": secret, "LANG": "C"}):
             assert secret in run_main(sandbox, env=env, fresh_interpreter=own)[1]
         sandbox.close()
+
     with tempfile.TemporaryFile() as file:
         sandbox = provider.open(0, DISK_BYTES, user="ann")
         sandbox.write("main.py", [b"#" * 30_000 + program.encode()])
@@ -325,6 +327,7 @@ def test_no_task_data_remains_in_the_next_tasks_memory(provider):
         sandbox = provider.open(0, DISK_BYTES, user="ann")
         sandbox.restore(file.fileno())
         sandbox.close()
+
     scanner = """
 import re
 found = reading = 0
@@ -338,11 +341,13 @@ with open("/proc/self/mem", "rb", 0) as memory:
             reading += data.count(b"usercustomize")
 print(found, reading > 0)
 """
+
     sandbox = provider.open(0, DISK_BYTES, user="ann")
     sandbox.write("main.py", [scanner.encode()])
     assert execute(sandbox, secret * 60).ran.exit_code == 126  # the init prints the name
     _, out, err = run_main(sandbox)
     sandbox.close()
+
     assert provider._pool.reuse_count
     assert (out, err) == ("0 True\n", "")
 

@@ -126,6 +126,7 @@ def serve_fuzzed_responses(seed: int, liar: FakeInit, fds: tuple[int, ...]) -> N
         b"wipe": [(b"clean",)],
     }
     handed = {b"run": liar.running.started.pidfd, b"open": fds[0]}
+
     try:
         while True:
             request = liar.connection.recv()
@@ -155,10 +156,12 @@ def fuzz_init(seeds: range, descriptors: Descriptors) -> dict[str, int]:
     """Run one malicious init per seed; count the operations that succeeded and failed."""
     counts = {"well": 0, "refused": 0}
     before = open_descriptors()
+
     for seed in seeds:
         liar = FakeInit()
         thread = threading.Thread(target=serve_fuzzed_responses, args=(seed, liar, descriptors.all))
         thread.start()
+
         try:
             for operation in sandbox_operations(liar.sandbox):
                 try:
@@ -173,6 +176,7 @@ def fuzz_init(seeds: range, descriptors: Descriptors) -> dict[str, int]:
             thread.join(HANG_TIMEOUT_SECONDS)
             assert not thread.is_alive()
             liar.close()
+
         # Other tests' threads may hold a few; a leak in every tenth init would exceed this.
         assert len(open_descriptors() - before) < 5, seed
     return counts

@@ -561,6 +561,7 @@ for _ in range(2000):
     os.chmod("38", 0o600)  # the monitor follows the links
 print("finished")
 """
+
     with (
         contextlib.contextmanager(open_provider)(
             landlock.landlock_version(), cgroup=cgroup

@@ -231,9 +231,11 @@ for path in ("oom_score_adj", "autogroup", "timerslack_ns", "coredump_filter", "
     try: open("/proc/1/" + path, "w").write("5")
     except OSError: pass
 """
+
     reused = SingleUserProvider(provider)
     with open_sandbox(reused) as sandbox:
         python(sandbox, program)
+
     with open_sandbox(reused) as sandbox:
         assert probe_state(sandbox) == fresh_state
         assert (
@@ -317,6 +319,7 @@ def test_directory_offsets_do_not_leak_files_of_another_case(provider, tmp_path)
     with open_sandbox(provider) as sandbox:
         bash(sandbox, "mkdir lib; touch lib/a")
         saved.write_bytes(b"".join(sandbox.save(10, MIB)))
+
     probe = """
 import ctypes, os
 libc = ctypes.CDLL(None)
@@ -328,12 +331,14 @@ while libc.readdir(folder):
     print(libc.telldir(folder))
 """
     makes = "[(open(f'lib/{n}', 'w').close(), os.unlink(f'lib/{n}')) for n in range(37)]"
+
     outputs = []
     for program in (probe, f"import os; {makes}", probe):
         with saved.open("rb") as file:
             sandbox = provider.open(0, DISK_BYTES, user=USER, snapshot_fd=file.fileno())
         outputs.append(python(sandbox, program, last=True).out)
         sandbox.close()
+
     assert outputs[0] == outputs[2] != b""
 
 
@@ -342,9 +347,11 @@ def test_untouched_files_are_not_copied_again(any_backend_provider, tmp_path, mo
     with open_sandbox(any_backend_provider) as sandbox:
         bash(sandbox, "echo text > main")
         saved.write_bytes(b"".join(sandbox.save(10, MIB)))
+
     copies: list[None] = []
     restore = LinuxSandbox.restore
     monkeypatch.setattr(LinuxSandbox, "restore", lambda *a: copies.append(restore(*a)))
+
     for script, copied in (
         ("cat main", 1),
         ("touch new", 1),
@@ -357,6 +364,7 @@ def test_untouched_files_are_not_copied_again(any_backend_provider, tmp_path, mo
         bash(sandbox, script, last=True)
         sandbox.close()
         assert len(copies) == copied
+
     with open_sandbox(SingleUserProvider(any_backend_provider)) as sandbox:
         assert bash(sandbox, "ls").out == b""
 

@@ -275,6 +275,7 @@ def test_many_sandboxes_leave_nothing_behind(kind, monkeypatch, tmp_path):
         with open_sandbox(provider) as sandbox:
             execute(sandbox, "true")
         before = leakable_resources(provider)
+
         for number in range(24):
             sandbox = provider.open(number % 3, MIB)
             sandbox.write("a", [b"x"])
@@ -287,6 +288,7 @@ def test_many_sandboxes_leave_nothing_behind(kind, monkeypatch, tmp_path):
             end = sandbox.kill if number % 4 == 1 else stop.set
             sandbox.run(command, lambda _, end=end: end(), lambda _: None, stop)
             sandbox.close()
+
         assert leakable_resources(provider) <= before
     finally:
         provider.close()

@@ -67,20 +67,21 @@ def run_filter(program, audit, number, *args):
     )
     code = list(struct.iter_unpack("<HBBI", program))
     at = accumulator = 0
+
     while True:
         operation, yes, no, value = code[at]
         at += 1
-        if operation == 0x20:
+        if operation == 0x20:  # BPF_LD | BPF_W | BPF_ABS
             (accumulator,) = struct.unpack_from("<I", data, value)
-        elif operation == 0x54:
+        elif operation == 0x54:  # BPF_ALU | BPF_AND
             accumulator &= value
-        elif operation == 0x06:
+        elif operation == 0x06:  # BPF_RET
             return value
         else:
             test = {
-                0x15: accumulator == value,
-                0x35: accumulator >= value,
-                0x45: accumulator & value,
+                0x15: accumulator == value,  # BPF_JMP | BPF_JEQ
+                0x35: accumulator >= value,  # BPF_JMP | BPF_JGE
+                0x45: accumulator & value,  # BPF_JMP | BPF_JSET
             }
             at += yes if test[operation] else no
 
@@ -133,10 +134,13 @@ def test_requeue_pi_and_unknown_futex_operations_are_refused(machine):
 
 def test_filter_checks_syscall_arguments(machine):
     program, audit = seccomp.build_filter(machine), machine.audit_arch
+
     # What threads are made with.
     assert run_filter(program, audit, machine.numbers["clone"], 0x3D0F00) == ALLOW
+    # Each CLONE_NEW* flag creates a namespace.
     for flag in (0x20000, 0x2000000, 0x4000000, 0x8000000, 0x10000000, 0x20000000, 0x40000000):
         assert run_filter(program, audit, machine.numbers["clone"], flag | 17) == EPERM
+
     assert run_filter(program, audit, machine.numbers["prlimit64"], 0) == ALLOW
     assert run_filter(program, audit, machine.numbers["prlimit64"], 1) == EPERM
     assert run_filter(program, audit, machine.numbers["sched_setscheduler"], 0, 0) == ALLOW
@@ -144,12 +148,14 @@ def test_filter_checks_syscall_arguments(machine):
         assert (
             run_filter(program, audit, machine.numbers["sched_setscheduler"], 0, scheduler) == EPERM
         )
-    assert run_filter(program, audit, machine.numbers["ioctl"], 0, 0x5401) == ALLOW
-    assert run_filter(program, audit, machine.numbers["ioctl"], 0, 0x5412) == EPERM
+
+    assert run_filter(program, audit, machine.numbers["ioctl"], 0, 0x5401) == ALLOW  # TCGETS
+    assert run_filter(program, audit, machine.numbers["ioctl"], 0, 0x5412) == EPERM  # TIOCSTI
     for command in (0, 3, 6, 1030, 1031, 1032, 1033):
         assert run_filter(program, audit, machine.numbers["fcntl"], 0, command) == ALLOW
     for command in (fcntl.F_SETLEASE, fcntl.F_NOTIFY):
         assert run_filter(program, audit, machine.numbers["fcntl"], 0, command) == EINVAL
+
     for family in (1, 2, 10):
         assert run_filter(program, audit, machine.numbers["socket"], family) == ALLOW
     for family in (0, 3, 16, 17, 38, 40, 44):
@@ -160,17 +166,20 @@ def test_filter_checks_syscall_arguments(machine):
     assert (
         run_filter(program, audit, machine.numbers["socket"], 16, 3, 0) == ALLOW
     )  # lists interfaces
-    assert run_filter(program, audit, 435) == ENOSYS
+
+    assert run_filter(program, audit, 435) == ENOSYS  # clone3
 
 
 def test_page_cache_cannot_be_queried_or_steered(machine):
     ordinary, audit = seccomp.build_filter(machine), machine.audit_arch
     confidential = seccomp.build_filter(machine, confidential=True)
     madvise = machine.numbers["madvise"]
+
     for advice in range(26):
-        expected = SKIP if advice in (3, 20, 21) else ALLOW
+        expected = SKIP if advice in (3, 20, 21) else ALLOW  # WILLNEED, COLD, PAGEOUT
         assert run_filter(confidential, audit, madvise, 0, 0, advice) == expected
         assert run_filter(ordinary, audit, madvise, 0, 0, advice) == ALLOW
+
     for name, arguments, error in (
         *((name, (), 0) for name in ("readahead", "mlock", "mlock2", "mlockall")),
         *((name, (), errno.EINVAL) for name in ("sendfile", "splice", "vmsplice")),
@@ -180,6 +189,7 @@ def test_page_cache_cannot_be_queried_or_steered(machine):
         call = machine.numbers[name]
         assert run_filter(confidential, audit, call, *arguments) == SKIP | error
         assert run_filter(ordinary, audit, call, *arguments) == ALLOW
+
     refused = run_filter(
         ordinary, audit, machine.numbers["preadv2"], 0, 0, 0, 0, 0, 8
     )  # RWF_NOWAIT
@@ -203,6 +213,7 @@ def test_unaccounted_memory_is_rejected_only_without_a_cgroup(machine):
 def test_without_namespaces_outbound_sockets_are_rejected(machine):
     program = seccomp.build_filter(machine, has_namespaces=False)
     networked = seccomp.build_filter(machine, has_namespaces=False, network=True)
+
     for family in (1, 2, 10, 16, 40):
         assert (
             run_filter(program, machine.audit_arch, machine.numbers["socket"], family, 1)
@@ -213,6 +224,7 @@ def test_without_namespaces_outbound_sockets_are_rejected(machine):
             run_filter(networked, machine.audit_arch, machine.numbers["socket"], family, 1)
             == expected
         )
+
     for kind, expected in {1: ALLOW, 5: ALLOW, 2: EAFNOSUPPORT, 3: EAFNOSUPPORT}.items():
         for flags in (0, 0x80000, 0x800):
             action = run_filter(

@@ -130,6 +130,7 @@ def test_each_task_of_a_warm_worker_gets_its_own_refusals(provider):
         pool = stack.enter_context(ThreadPoolExecutor(1))
         requests, stdin = map(stack.enter_context, socket.socketpair())
         requests.settimeout(30)
+
         command = Command(
             argv=("bash", "-c", "while read; do getent hosts other.test; echo >&3; done"),
             env={"PATH": "/usr/bin:/bin"},
@@ -139,12 +140,14 @@ def test_each_task_of_a_warm_worker_gets_its_own_refusals(provider):
             on_running=start_lap.set_result,
         )
         pool.submit(sandbox.run, command, lambda _: None, stderr.extend, threading.Event())
+
         for _ in range(2):
             requests.sendall(b"\n")
             assert requests.recv(1)
             assert start_lap.result(30)(LIMITS)
             assert b"other.test is not allowed" in stderr
             stderr.clear()
+
         requests.shutdown(socket.SHUT_WR)
 
 

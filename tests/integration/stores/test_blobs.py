@@ -214,12 +214,14 @@ for number in range(1_000_000):
     digest, _ = blobs.put([b"%d " % number * 1000] * 20)
     print(digest, flush=True)
 """
+
         command = [sys.executable, "-c", code, str(self.directory / "blobs")]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as writer:
             assert writer.stdout
             digests = [writer.stdout.readline().strip() for _ in range(20)]
             writer.kill()
             digests += writer.stdout.read().split("\n")[:-1]
+
         assert len(digests) >= 20
         for digest in digests:
             assert digest_of(b"".join(self.blobs.read(Digest(digest)))) == digest
@@ -398,8 +400,10 @@ class TestBucketBlobs(DamageSuite):
         kept, garbage = self.blobs.put([b"kept"], ANN)[0], self.put(b"garbage")
         self.clock.advance(GRACE_SECONDS + 1)
         collect = partial(sweep, self.blobs, [kept], self.clock.now(), GRACE_SECONDS)
+
         self.blobs.check_service()
         assert not self.blobs.has_outage()
+
         with self.server.outage():
             with pytest.raises(Unavailable):
                 self.blobs.check_service()
@@ -415,6 +419,7 @@ class TestBucketBlobs(DamageSuite):
                     call()
             assert self.blobs.has_outage()
             assert self.blobs.size_for(kept, ANN) == 4  # so tasks are still accepted
+
         self.blobs.check_service()
         assert not self.exists(garbage)
         sweep(self.blobs, [kept], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)

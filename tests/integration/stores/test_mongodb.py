@@ -254,6 +254,7 @@ def test_a_database_of_version_0_5_is_migrated(replica_set, monkeypatch):
     client, clock = replica_set.client, FakeClock()
     database = Database(client, "previous")
     tasks = [judged(1, Verdict.RUNTIME_ERROR), *(judged(n, Verdict.TIME_LIMIT) for n in (2, 3))]
+
     with (
         monkeypatch.context() as patch,
         closing(MongoStore(client, clock, "previous", clock.now)) as store,
@@ -263,14 +264,17 @@ def test_a_database_of_version_0_5_is_migrated(replica_set, monkeypatch):
         )
         commit(store, added_batches=[batch()], added=tasks)
     database["schema"].replace_one({"_id": "schema"}, {"version": 9, "min_version": 9})
+
     monkeypatch.setattr(schema, "_MIGRATION_CHUNK_TASKS", 2)
     run_concurrently([partial(schema.migrate_schema, database)] * 3)
+
     with closing(MongoStore(client, clock, "previous", clock.now)) as store:
         assert store.search(TaskQuery(status=("time_limit",))).total == 2
         _, counters = store.batches([batch_id(1)])[batch_id(1)]
         assert counters.by_display_status == {"runtime_error": 1, "time_limit": 2}
         commit(store, purged=[stored.id for stored in tasks])
         assert store.counts() == {}
+
     assert "expires_at" in database["batches"].index_information()
     client.drop_database("previous")
 
@@ -287,6 +291,7 @@ def write_as_other_version(
 def test_unknown_fields_of_a_task_survive_what_an_older_judicator_writes(stores, replica_set):
     store, *_ = stores
     add_tasks(store, [task(1, replicas=(running(), Replica(number=1)))])
+
     newer = msgspec.to_builtins(
         task(1, replicas=(running(), Replica(number=1))), builtin_types=(bytes,)
     )
@@ -295,11 +300,13 @@ def test_unknown_fields_of_a_task_survive_what_an_older_judicator_writes(stores,
     newer["replicas"][0]["weight"] = [1, 2]
     newer["replicas"][1]["weight"] = 3
     write_as_other_version(replica_set, "tasks", task_id(1), newer, beside=7)
+
     current = store.get([task_id(1)])[task_id(1)]
     for _ in range(2):
         claimed = (current.replicas[0], running("e2", 1), Replica(number=2))
         update_tasks(store, [msgspec.structs.replace(current, replicas=claimed)])
         current = store.get([task_id(1)])[task_id(1)]
+
     stored = replica_set.client[NAME]["tasks"].find_one({"_id": task_id(1)})
     assert stored["beside"] == 7
     document = msgspec.msgpack.decode(stored["document"])

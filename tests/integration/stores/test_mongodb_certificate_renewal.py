@@ -40,6 +40,7 @@ def test_new_connections_present_the_new_certificate(tmp_path: Path) -> None:
         int(serial_of(credentials.node_pem.read_bytes()), 16) for credentials in (node, new)
     )
     serials: queue.Queue[int] = queue.Queue()
+
     with socket.create_server(("127.0.0.1", 0)) as listener:
         threading.Thread(
             target=record_client_serials, args=(listener, new, serials), daemon=True
@@ -48,6 +49,7 @@ def test_new_connections_present_the_new_certificate(tmp_path: Path) -> None:
             [f"127.0.0.1:{listener.getsockname()[1]}"], "", credentials=node
         ) as client:  # it connects by itself
             assert serials.get(timeout=30) == first
+
             node.install({node.node_pem: new.node_pem.read_bytes()})
             reload_certificate(client, node)
             # Some may have been under way.

@@ -84,6 +84,7 @@ class PopulatedStore:
             *(task(n, batch=BATCH_ID) for n in range(10)),
             *(succeeded(n, batch=BATCH_ID) for n in range(15)),
         ]
+
         documents = [tasks.to_document(tasks.prepare_task(kind)) for kind in kinds]
         quick = database["tasks"].with_options(write_concern=WriteConcern(1))
         for first in range(0, TASK_COUNT, 2000):
@@ -91,9 +92,11 @@ class PopulatedStore:
                 [self._copy(documents[n % 100], n) for n in range(first, first + 2000)],
                 ordered=False,
             )
+
         many = [batch(n, closed=None if n % 9 else START_TIME, key=str(n)) for n in range(2, 300)]
         database["batches"].insert_many([batches._new_document(one) for one in many])
         schema.migrate_schema(database)
+
         changes = CounterChanges()
         changes.batches.update((one.id, one) for one in (batch(), *many))
         database.transact(partial(changes.write, database, START_TIME))

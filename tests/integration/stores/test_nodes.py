@@ -76,6 +76,7 @@ class JudicatorServer:
         self.authority = create_authority(directory / "authority", self.clock.now())
         self.directory = directory
         self.credentials = issue_credentials(self.authority, directory, "judicator", "j1")
+
         store = MemoryStore(self.clock)
         self.entries = self.make_entries(store)
         self.records = NodeRecords(self.entries, self.authority, self.clock)
@@ -84,6 +85,7 @@ class JudicatorServer:
             self.records, self.authority, self.credentials, me, self.clock
         )
         self.watcher.poll()
+
         self.service = JudicatorService(
             store=store,
             blobs=MemoryBlobs(self.clock),
@@ -96,6 +98,7 @@ class JudicatorServer:
                 self.authority, self.records, self.clock, CERTIFICATE_LIFETIME_DAYS, self.members
             ),
         )
+
         permits = Authorizer(self.service.served.channel, store, lambda: self.watcher.revoked)
         security = ServerTls(self.credentials.server_context, permits.channel_for)
         self.server = RpcServer(self.service.served, "127.0.0.1:0", self.clock, security=security)
@@ -426,6 +429,7 @@ def test_revoke_returns_tokens_that_would_readmit_the_node(cluster: JudicatorSer
     token = cluster.token(reusable=True, lasting=365 * DAY_SECONDS)
     cluster.start("many-1", token)
     peer = find_node(cluster.records, "many-1")
+
     for days in (
         0,
         CERTIFICATE_LIFETIME_DAYS + 1,
@@ -440,8 +444,10 @@ def test_revoke_returns_tokens_that_would_readmit_the_node(cluster: JudicatorSer
         )
     cluster.clock.ahead = 0.0
     cluster.start("many-2", token)
+
     (live_token,) = cluster.records.revoke(peer)
     assert cluster.authority.sign_join_token(live_token) == token
+
     cluster.records.revoke_token(live_token)
     assert not cluster.records.revoke(find_node(cluster.records, "many-2"))
 

@@ -491,11 +491,13 @@ for n in range(20):
     store.put_token(token, User(name="bob"))
 store.close()
 """
+
     with subprocess.Popen([sys.executable, "-c", code, str(path)]) as other:
         number = 0
         while other.poll() is None:
             number += 1
             add_tasks(store, [task(number)])
+
     assert other.returncode == 0
     assert [token.id for token in store.tokens()] == [str(n) for n in range(20)]
     assert store.token_by_hash("h7").user == "bob"

@@ -91,6 +91,7 @@ def test_invariant_violation_fails_the_run(base_directory):
     """Sandboxes record each run in a ledger; the test forges a duplicate entry."""
     directory = base_directory / "proof"
     ledger = directory / "ledgers" / "scene-1"
+
     with run_chaos(directory, 420000, "--faults", "kill", "--minutes", "5") as process:
         run = poll_until(
             lambda: ledger.exists() and ledger.read_text().partition("\n")[0],
@@ -99,11 +100,13 @@ def test_invariant_violation_fails_the_run(base_directory):
         with ledger.open("a") as file:
             file.write(f"{run}\n")
         output, _ = process.communicate()
+
     task, replica = str(run).split()
     broken = f"ran twice: replica {replica} of {task} ran 2 times"
     assert process.returncode == 1
     assert broken in output
     assert f"All logs are in {directory}" in output
+
     assert read_report(directory)["violations"] == [broken]
     assert len(read_report(directory)["faults"]) == 1, "it stops at the first violation"
     assert broken in (directory / "report.html").read_text()

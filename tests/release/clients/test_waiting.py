@@ -23,14 +23,17 @@ def test_commands_say_that_the_executor_is_draining(
     Path("a.py").write_text("print(1)")
     Path("audit.jsonl").write_text(json.dumps({**DOUBLE, "canonical_solution": "    return 2 * x"}))
     files = write_files(tmp_path, [DOUBLE], [("Own/0", "    return 2 * x")])
+
     for verb in ("init", "push"):
         assert accord(server, "problem", verb, "sum").returncode == 0
+
     with Client(server.url) as client, ExitStack() as stack:
         (executor,) = client.executors()
         client.control_executor(executor.name, "drain")
         stack.callback(client.control_executor, executor.name, "release")
         task = client.submit(execute="true")
         empty_batch = client.create_batch(tasks=[], open=True)
+
         reasons = {
             ("run", "a.py", "--stdin", "a.py"): b"is draining",
             ("map", "a.py", "x"): b"is draining",
@@ -50,6 +53,7 @@ def test_commands_say_that_the_executor_is_draining(
             ): b"is draining",
             ("batch", "show", empty_batch.id, "--wait"): b"Close it",
         }
+
         processes = {argv: stack.enter_context(start_accord(server, *argv)) for argv in reasons}
         for process in processes.values():
             stack.callback(process.kill)

@@ -288,8 +288,10 @@ def test_node_joins_with_a_token_and_is_rejected_once_revoked(
     token = accord(
         "token", "create", "--node", "executor", "--reusable", "--data", judicator
     ).strip()
+
     argv = [sys.executable, "-m", "accord", "node", "run", "executor", "--node-join", token]
     argv += ["--node-name", "newcomer", "--executor-tags", "new", "--executor-first-uid", "440000"]
+
     with (
         (tmp_path / "node.log").open("wb") as log,
         subprocess.Popen(
@@ -301,6 +303,7 @@ def test_node_joins_with_a_token_and_is_rejected_once_revoked(
             poll_until(lambda: client.get(task.id).done, 120, "the new node runs the task")
             assert client.get(task.id).status == "success"
             assert "newcomer" in accord("node", "list", "--data", judicator)
+
             identity = Credentials(tmp_path / "n" / "node")
             with connect_as(cluster, identity) as connected:
                 assert connected.ping().name == "judicator-1"
@@ -376,6 +379,7 @@ def follow_the_guide(running: RunningCluster, directory: Path) -> None:
     commands = re.findall(r"^accord (.+)$", "".join(blocks), re.MULTILINE)
     leave, recover = "node leave --dead judicator-3", "admin recover --yes"
     assert {leave, recover} <= set(commands)
+
     env = clean_env(ACCORD_DATA=str(running.directory / "judicator-2"), ACCORD_URL=running.url)
     with Client(running.url) as client:
         task_id = client.run("echo before", language="bash").id
@@ -385,6 +389,7 @@ def follow_the_guide(running: RunningCluster, directory: Path) -> None:
                 wait_for_failover(running, "judicator-3")
             elif command == recover:
                 running.accord("kill", "judicator-4")
+
             arguments = shlex.split(command, comments=True)
             if arguments[:2] == ["node", "run"]:
                 arguments.append("--help")
@@ -395,6 +400,7 @@ def follow_the_guide(running: RunningCluster, directory: Path) -> None:
             assert result.returncode == 0, f"accord {command}: {result.stderr}"
             if command == recover:
                 wait_for_failover(running, "judicator-4")
+
         running.wait_healthy()
         assert client.get(task_id).status == "success"
         assert client.run("echo after", language="bash").status == "success"

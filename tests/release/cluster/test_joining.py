@@ -122,12 +122,14 @@ def test_machines_join_and_vanish_during_a_batch_and_nothing_is_lost(
 ) -> None:
     first = machines[0]
     template = spec(ECHO_PROGRAM, language="python", stdin=LARGE_INPUT, args=["{n}"])
+
     with Client(laptop.url) as client:
         assert not join_token.decode_unverified(laptop.join).reusable
         first.start(laptop.join)
         created = accord(None, "token", "create", "--node", "executor", "--data", str(laptop.data))
         machines[1].start(created.stdout.decode().strip())
         poll_until(lambda: count_online(client) == 3, 240, description="three machines work")
+
         assert not first.is_listening()
         assert first.process is not None
         assert laptop.join not in psutil.Process(first.process.pid).cmdline()
@@ -141,6 +143,7 @@ def test_machines_join_and_vanish_during_a_batch_and_nothing_is_lost(
         poll_until(
             lambda: len(tasks_by_executor()) == 3, 240, description="all three have run tasks"
         )
+
         first.kill()
         laptop.kill("judicator")
         if network:  # the other one gets another address
@@ -157,6 +160,7 @@ def test_machines_join_and_vanish_during_a_batch_and_nothing_is_lost(
                 "eth0",
             )
         first.start()  # it needs no token any more
+
         result = client.wait_batch(batch.id, 240)
         assert (result.status, result.counts["success"]) == ("done", TASK_COUNT)
         lines = [(line["stdout"] or "").split(" ")[0] for line in client.batch_results(batch.id)]

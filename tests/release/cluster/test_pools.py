@@ -75,6 +75,7 @@ def test_exam_runs_only_in_its_pool(
             {"exam": True, "audience": {"courses": ["cs101"]}, "groups": [{"cases": cases}]},
         )
         submission = client.submit_to("cs101/final", "print('wrong')", language="python")
+
         thief = FakeExecutor(rpc, "thief", pool="exam", tags=("exam",))
         thief.hello()
         assert not thief.poll(vacant=9, wait=2.0).assign

@@ -165,25 +165,30 @@ def test_a_removed_learner_rejoins_though_its_etcd_does_not_notice(directory, fa
     (directory / "keep-learners").touch()
     with Nodes(directory) as nodes:
         one, two = nodes.initial_members(2)
+
         late = nodes.add(3, join=[f"{one.host}:{nodes.client_port}"])
         late.freeze_at("join")
         late.start()
         poll_until(late.is_frozen, 120, "it is a learner")
+
         two.kill()
         poll_until(lambda: not one.etcd.status().leader, 60, "nobody can send it the log")
         late.thaw()
         location = EtcdLocation.from_settings(late.settings)
         poll_until(lambda: location.has_data, 60, "its etcd has created an empty log")
+
         if fault == "restart":
             late.kill()
         else:
             late.process.suspend()
             for child in late.process.children():
                 child.kill()
+
         two.start()
         nodes.wait_one_cluster([one, two])
         (learner,) = (member for member in one.etcd.members() if member.learner)
         poll_until(lambda: try_remove(one, learner.id), 60, "the learner is removed")
+
         if fault == "restart":
             late.start()
         else:

@@ -72,6 +72,7 @@ def test_full_quota_blocks_only_its_user_and_purging_frees_it(tmp_path):
     data.mkdir()
     ada, bob = (accord("token", "create", "--user", u, "--data", data) for u in ("ada", "bob"))
     limits = {"ACCORD_GATEWAY_TOKENS": "true", "ACCORD_JUDICATOR_USER_STORAGE": str(8 * MIB)}
+
     with serving(data, **limits) as server:
         env = {"ACCORD_URL": server.url, "ACCORD_TOKEN": ada}
         with Client(server.url, ada) as client, Client(server.url, bob) as other:
@@ -79,6 +80,7 @@ def test_full_quota_blocks_only_its_user_and_purging_frees_it(tmp_path):
             assert len(ids) == 2
             assert can_run_task(other)
             assert "6 MiB" in accord("user", "storage", **env)
+
             for task_id in ids:
                 client.cancel(task_id)
             assert accord("delete", "--done", **env) == "2 tasks and 0 batches deleted"

@@ -232,17 +232,20 @@ def test_moved_node_recovers_alone_when_the_others_are_gone(no_nodes):
     with no_nodes.client() as client:  # a majority need not include the survivor
         markers = client.accord.kept.with_options(write_concern=WriteConcern(w=3, j=True))
         markers.insert_one({"_id": "before the loss"})
+
     for node in no_nodes.nodes.values():
         node.stop(signal.SIGKILL)
     survivor = no_nodes.nodes["b"]
     survivor.move()
     assert not mongodb.has_loaded_config(survivor.settings)
+
     survivor.start()
     poll_until(lambda: mongodb.has_loaded_config(survivor.settings), TIMEOUT_SECONDS)
     poll_until(
         lambda: no_nodes.etcd.get(ETCD_MEMBERS_PREFIX + "b") == survivor.address.encode(),
         TIMEOUT_SECONDS,
     )
+
     mongodb.force_single_member(survivor.settings)
     no_nodes.await_members("b")
     assert read_markers(no_nodes) == {"before the loss"}
@@ -252,6 +255,7 @@ def test_moved_node_recovers_alone_when_the_others_are_gone(no_nodes):
 def test_dead_member_is_removed_on_replacement_or_request(no_nodes):
     no_nodes.add("abc", together="abc", REPLACE_AFTER_SECONDS=1.0)
     no_nodes.await_members("abc")
+
     dead = no_nodes.nodes["c"]
     dead.stop(signal.SIGKILL)
     poll_until(
@@ -259,12 +263,15 @@ def test_dead_member_is_removed_on_replacement_or_request(no_nodes):
         TIMEOUT_SECONDS,
         "c is missed",
     )
+
     no_nodes.add("d")
     no_nodes.await_members("abd")
+
     dead.start()
     no_nodes.await_members("abcd")  # nobody had asked for its removal
     with pytest.raises(Invalid, match="still works"):
         mongodb.remove_dead_member(no_nodes.nodes["a"].settings, "c")
+
     dead.stop()
     mongodb.remove_dead_member(no_nodes.nodes["a"].settings, "c")
     no_nodes.await_members("abd")

@@ -18,6 +18,7 @@ def test_a_sweep_survives_kills_of_the_judicator_at_random(server: RunningServer
     seed = secrets.randbits(32)
     print(f"seed {seed}")  # noqa: T201 - so that a failure can be repeated
     rng = random.Random(seed)
+
     with Client(server.url) as client:
         before = {task.id for task in client.list()}
         batch = client.create_batch(
@@ -26,6 +27,7 @@ def test_a_sweep_survives_kills_of_the_judicator_at_random(server: RunningServer
             reduce={"execute": {"command": "wc -l < data/results.jsonl"}},
             cushion=10,
         )
+
         for kill in range(KILL_COUNT):
             target = rng.randrange(
                 kill * TASK_COUNT // KILL_COUNT, (kill + 1) * TASK_COUNT // KILL_COUNT
@@ -34,12 +36,14 @@ def test_a_sweep_survives_kills_of_the_judicator_at_random(server: RunningServer
             old_pid = server.kill("judicator")
             server.wait_replaced("judicator", old_pid)
             server.wait_healthy()
+
         batch = client.wait_batch(batch.id, 90)
         results = list(client.batch_results(batch.id))
         assert batch.counts == {"success": TASK_COUNT}
         assert [(line["index"], line["parameters"], line["stdout"]) for line in results] == [
             (n, {"n": n}, f"{n}\n") for n in range(TASK_COUNT)
         ]
+
         created = {task.id for task in client.list()} - before
         assert len(created) == TASK_COUNT + 1  # the reduce task, once
         assert client.get(str(batch.reduce_task)).stdout == f"{TASK_COUNT}\n"

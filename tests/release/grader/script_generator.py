@@ -128,6 +128,7 @@ def generate_script(seed: int) -> GeneratedScript:
         if generator.random() < 0.2:
             blocks.append(f"def test_all():\n{textwrap.indent(calls, ' ')}")
             endings.append("test_all()")
+
     if style == "pytest":
         blocks += [write(template)[0] for template in pick(_PYTEST_DEFINITIONS, 1)]
         endings += ["pytest.main([__file__])", "sys.exit(pytest.main())"]
@@ -135,6 +136,7 @@ def generate_script(seed: int) -> GeneratedScript:
         blocks.append(write("class A{n}(unittest.TestCase):\n def test(self): {check}")[0])
         blocks += map(write_case, pick(_CASES, 1))
         endings += _UNITTEST_ENDINGS
+
     generator.shuffle(blocks)
     imports = _IMPORTS + ("import pytest\n" if style == "pytest" else "")
     definitions, ending = "\n".join(blocks), generator.choice(endings)
@@ -142,6 +144,7 @@ def generate_script(seed: int) -> GeneratedScript:
     layouts = [f"{definitions}\n{ending}", f"{definitions}\n{guard} pass\n{_indent(ending)}"]
     if "\ndel " not in definitions:  # the tester sees a del only at the top level
         layouts.append(guard + _indent(layouts[0]))
+
     wrong, raising = (generator.sample(range(1, next(numbers)), k) for k in (2, 1))
     program = f"def f(n): return -1 if n in {wrong} else 2 * n // (n not in {raising})\n"
     return GeneratedScript(

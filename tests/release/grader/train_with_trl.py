@@ -23,6 +23,7 @@ def main() -> None:
     model = AutoModelForCausalLM.from_pretrained(sys.argv[1], dtype=torch.float32)
     model.requires_grad_(False)
     model.model.layers[-1].requires_grad_(True)
+
     rows = [
         {
             "prompt": [{"role": "user", "content": f"Write a Python function {text}."}],
@@ -30,6 +31,7 @@ def main() -> None:
         }
         for text, tests in TESTS.items()
     ]
+
     config = GRPOConfig(
         output_dir="output",
         use_cpu=True,
@@ -44,10 +46,12 @@ def main() -> None:
         save_strategy="no",
         report_to="none",
     )
+
     dataset = Dataset.from_list(rows)
     grader = Grader(name="tests", skip_broken=True)
     trainer = GRPOTrainer(model, reward_funcs=grader, train_dataset=dataset, args=config)
     trainer.train()
+
     steps = [entry for entry in trainer.state.log_history if "reward" in entry]
     Path("result.json").write_text(json.dumps(steps))
 

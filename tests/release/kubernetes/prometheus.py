@@ -63,11 +63,13 @@ def run_prometheus(installation: Installation) -> Iterator[Prometheus]:
     program = install_for_tests("prometheus-2", "prometheus 2.*") / "prometheus"
     address = f"127.0.0.1:{find_free_ports(1)[0]}"
     directory = installation.directory
+
     neighbor = {"targets": [address], "labels": {"namespace": "other"}}
     jobs = [{"job_name": "accord-gateway", "static_configs": [neighbor]}]
     for monitor in _read(installation, "servicemonitors")["items"]:
         for endpoint in monitor["spec"]["endpoints"]:
             jobs.append({"job_name": str(len(jobs)), **_build_job(installation, monitor, endpoint)})
+
     config = {
         "global": {"scrape_interval": "5s", "evaluation_interval": "5s"},
         "rule_files": ["rules.json"],
@@ -76,6 +78,7 @@ def run_prometheus(installation: Installation) -> Iterator[Prometheus]:
     rules = _read(installation, "prometheusrule/alerts")["spec"]
     (directory / "rules.json").write_text(json.dumps(rules))
     (directory / "prometheus.json").write_text(json.dumps(config))
+
     argv = [
         str(program),
         f"--config.file={directory}/prometheus.json",
@@ -105,6 +108,7 @@ def _build_job(installation: Installation, monitor: Any, endpoint: Any) -> dict[
     steps.append({"source_labels": ["__meta_kubernetes_namespace"], "target_label": "namespace"})
     for step in endpoint["relabelings"]:
         steps.append({"target_label": step["targetLabel"], "replacement": step["replacement"]})
+
     discovery = {
         "role": "endpoints",
         "kubeconfig_file": installation.cluster.env["KUBECONFIG"],
@@ -116,6 +120,7 @@ def _build_job(installation: Installation, monitor: Any, endpoint: Any) -> dict[
         "kubernetes_sd_configs": [discovery],
         "relabel_configs": steps,
     }
+
     if "authorization" in endpoint:
         source = endpoint["authorization"]["credentials"]
         token = _read(installation, f"secret/{source['name']}")["data"][source["key"]]

@@ -196,6 +196,7 @@ def watch_judicators(installation: Installation) -> Iterator[list[list[str]]]:
     )
     argv = ["kubectl", "--namespace=accord", "get", "pods", "--watch", "--output-watch-events"]
     argv += ["--selector=app.kubernetes.io/component=judicator", f'-o=jsonpath={fields}{{"\\n"}}']
+
     history: list[list[str]] = []
     env = installation.cluster.env
     with subprocess.Popen(argv, env=env, stdout=subprocess.PIPE, text=True) as process:
@@ -206,6 +207,7 @@ def watch_judicators(installation: Installation) -> Iterator[list[list[str]]]:
         finally:
             process.kill()
         events += process.stdout.readlines()
+
     running = {}
     for event in events:
         kind, name, version, *started = event.split()

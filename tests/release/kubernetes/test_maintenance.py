@@ -43,17 +43,20 @@ def test_the_defaults_survive_drains_alert_and_are_restored(
         "openssl req -x509 -newkey rsa:2048 -nodes -keyout ca.key -out ca.crt "
         "-subj /CN=localhost -addext subjectAltName=DNS:localhost"
     )
+
     create_namespace(installation)
     with run_traefik(installation) as url:
         installation.ingress_url = url
         installation.install()
         installation.sign_in()
+
         with run_prometheus(installation) as prometheus:
             for variable in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE"):
                 monkeypatch.setenv(variable, str(installation.directory / "ca.crt"))
             upload_slowly(installation)
             drain_every_node(installation)
             check_an_alert_fires_without_gateways(installation, prometheus)
+
         task_id = restore_in_place(installation)
         restore_into_a_customized_installation(installation, task_id)
 

@@ -91,7 +91,9 @@ def check_judicators_only_annotate_pods(installation: Installation) -> None:
         patch,
         name,
     ]
+
     installation.cluster.run(*argv, json.dumps({"metadata": {"annotations": {"test": "1"}}}))
+
     container = {"name": pod["spec"]["containers"][0]["name"], "image": "other:1"}
     result = installation.cluster.try_run(*argv, json.dumps({"spec": {"containers": [container]}}))
     assert "neither the spec nor the labels" in result.stderr

@@ -40,6 +40,7 @@ def test_precompiled_library_does_not_change_compiler_output(language, tmp_path)
     assert preset.library is not None
     waiting = msgspec.structs.replace(preset.library, wait_for_build=True)
     preset = msgspec.structs.replace(preset, library=waiting)
+
     tmp_path.chmod(0o755)
     provider = LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)
     try:
@@ -48,8 +49,10 @@ def test_precompiled_library_does_not_change_compiler_output(language, tmp_path)
             preset, preset.compile, SandboxSetup(), "1", threading.Event()
         )
         assert library_path is not None
+
         (watched,) = tmp_path.glob(f"libraries/*/{HEADER_LIST_FILE}")
         assert re.search(rf"{COMPILER_FILE[language]} \d+ \d+$", watched.read_text(), re.M)
+
         artifacts = []
         for prefix in ((), ("bash", "-c", waiting.wrapper_script, library_path)):
             sandbox = provider.open(0, DEFAULT_COMPILE_LIMITS.disk, libraries.mounts)
@@ -58,6 +61,7 @@ def test_precompiled_library_does_not_change_compiler_output(language, tmp_path)
                 sandbox.write(
                     f"{HELPER_DIR}/{preset.helper_file}", [read_support_file(preset.helper_file)]
                 )
+
             argv = (*prefix, preset.compile[0], *TRACE_OPTIONS[language], *preset.compile[1:])
             command = Command(argv=argv, env=sandbox_env(), limits=DEFAULT_COMPILE_LIMITS)
             output = bytearray()
@@ -65,11 +69,13 @@ def test_precompiled_library_does_not_change_compiler_output(language, tmp_path)
                 sandbox.run(command, output.extend, output.extend, threading.Event()).exit_code == 0
             ), output
             assert (LIBRARY_USED_MARKER[language] in output.decode()) == bool(prefix), output[:1000]
+
             files = sandbox.collect(("main", "*.class"), 10, 1 << 20)
             artifacts.append(
                 {file.path: b"".join(file.chunks) for file in files if isinstance(file, OutputFile)}
             )
             sandbox.close()
+
         assert artifacts[0] == artifacts[1] != {}
     finally:
         provider.close()

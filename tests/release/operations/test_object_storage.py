@@ -37,6 +37,7 @@ def test_files_are_moved_and_an_outage_only_delays_tasks(s3, tmp_path, kind):
             assert "Moved 1 files" in accord(
                 "admin", "move-blobs", f"s3://accord/{kind}", "--endpoint", s3.url
             )
+
             with s3.outage():
                 reader = client.submit(execute="wc -c", stdin=stdin)
                 log = data / "logs" / "judicator.log"
@@ -45,6 +46,7 @@ def test_files_are_moved_and_an_outage_only_delays_tasks(s3, tmp_path, kind):
             tasks = [client.wait(task.id) for task in (reader, writer)]
             assert [(task.verdict, len(task.raw["replicas"])) for task in tasks] == [("ok", 1)] * 2
             assert tasks[0].stdout == f"{SIZE}\n"
+
         objects = s3.list_objects(f"{kind}/")
         assert len(objects) == 3  # one names the owner
         assert "2 files" in accord("admin", "verify-store")

@@ -47,12 +47,14 @@ def test_nothing_but_the_website_listens_for_others(running: RunningServer) -> N
     for process in processes(running):
         with suppress(psutil.NoSuchProcess):  # a sandbox of an earlier task
             connections += process.net_connections("all")
+
     ports = {
         connection.laddr.port
         for connection in connections
         if connection.status == psutil.CONN_LISTEN
     }
     assert ports == {int(url.rpartition(":")[2]) for url in (running.url, running.debug_url)}
+
     paths = {
         str(connection.laddr)
         for connection in connections
@@ -80,6 +82,7 @@ def test_others_reach_neither_its_files_nor_its_judicator(running: RunningServer
         mounted = running.data / "executor" / name
         own.remove(mounted)
         assert try_as_other_user("open", mounted) == "PermissionError"
+
     accessible = set()
     for path in own:
         with suppress(FileNotFoundError):  # the spooled result of an earlier task
@@ -89,6 +92,7 @@ def test_others_reach_neither_its_files_nor_its_judicator(running: RunningServer
         path for path in accessible if path != libraries and libraries not in path.parents
     } == set()
     assert try_as_other_user("open", libraries) == "PermissionError"
+
     judicator = running.data / "run" / "judicator.d" / "socket"
     assert judicator.is_socket()
     assert try_as_other_user("open", running.data) == "PermissionError"

@@ -126,6 +126,7 @@ def published(
     certificate.write_bytes(generate_website_certificate(["127.0.0.1"], SystemClock().now()))
     data.mkdir()
     token = run_accord("token", "create", "--user", "ada", "--role", "admin", "--data", str(data))
+
     # Bound until nginx starts, so that nothing else takes the ports meanwhile.
     with socket.socket() as first, socket.socket() as second:
         for holder in (first, second):
@@ -135,6 +136,7 @@ def published(
         server = RunningServer(data, ["--external-url", url, "--compat", "--slots", "1"])
         request.addfinalizer(server.stop)  # noqa: PT021  # also if the start fails
         server.start()
+
     guide, *_ = re.findall(r"```nginx\n(.*?)```", GUIDE.read_text(), re.DOTALL)
     (directory / "nginx.conf").write_text(
         NGINX_CONFIG.format(
@@ -145,6 +147,7 @@ def published(
         )
     )
     nginx = subprocess.Popen([NGINX, "-p", directory, "-c", "nginx.conf", "-e", "stderr"])
+
     try:
         assert server.network_url == url
         poll_until(lambda: is_listening(stripping_port), description="nginx listens")
@@ -250,6 +253,7 @@ def test_requests_that_wait_in_silence_get_their_results(
         "api/v2/execute": {"language": "python", "version": "*", "files": [{"content": code}]},
         "mcp": {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": tool_call},
     }
+
     with (
         published.connect() as http,
         occupy_the_slot(client, 3),
@@ -261,6 +265,7 @@ def test_requests_that_wait_in_silence_get_their_results(
             )
             for path, body in bodies.items()
         }
+
     for path, response in responses.items():
         assert re.search(r"42(\n|\\n)", response.result().text), path
 

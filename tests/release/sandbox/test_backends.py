@@ -86,6 +86,7 @@ def test_programs_cannot_change_metadata_of_read_only_files_they_own(scratch):
     protected.write_text("precious")
     os.utime(protected, (5, 5))
     os.chown(protected, FIRST_UID, FIRST_UID)
+
     program = f"""
 import errno, os
 for path in ("own", {str(protected)!r}):
@@ -97,6 +98,7 @@ for path in ("own", {str(protected)!r}):
         except OSError as error: print(errno.errorcode[error.errno])
     print(oct(os.fstat(fd).st_mode), os.fstat(fd).st_mtime)
 """
+
     provider = make_provider(backend="landlock")
     try:
         sandbox = provider.open(0, DISK_BYTES, [Mount(source=str(scratch))])
@@ -106,6 +108,7 @@ for path in ("own", {str(protected)!r}):
         provider.close()
         stat = protected.stat()
         protected.unlink()
+
     assert lines[:5] == ["None", "None", "None", "ENOTSUP", "0o100700 7.0"]
     assert lines[5:10] == ["EPERM", "EPERM", "EPERM", "ENOTSUP", "0o100644 5.0"]
     assert (stat.st_mode, stat.st_mtime) == (0o100644, 5)

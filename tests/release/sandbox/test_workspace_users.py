@@ -59,6 +59,7 @@ def check_ordinary_user(mode, tmp_path, pod_options=None):
             ACCORD_SANDBOX_ALLOWED_HOSTS="localhost,127.0.0.1",
             **install_server(directory),
         )
+
         script = (
             f'for f in /etc/sub[ug]id; do mount --bind {directory}/subids $f; done; cd /; exec "$@"'
         )
@@ -69,13 +70,16 @@ def check_ordinary_user(mode, tmp_path, pod_options=None):
         ]
         if pod_options is not None:
             server.python = [*enter_pod(directory, *pod_options), find_python()]
+
         server.start()
         stack.callback(server.stop)
         api = WorkspaceClient(stack.enter_context(Client(server.url)))
+
         if mode == "neither":
             with pytest.raises(AccordClientError, match=r"/etc/subuid.*--workspaces-single-user"):
                 api.create()
             return
+
         image = build_image(
             tmp_path,
             [
@@ -87,8 +91,10 @@ def check_ordinary_user(mode, tmp_path, pod_options=None):
         assert accord(server, "env", "create", "box", "--image", image).returncode == 0
         workspace = Workspace(api, api.create("box", memory=32 << 20).id)
         workspace.run("touch /own; chown 7 /own")
+
         _, end = workspace.wait(api.start(workspace.id, "dd if=/dev/zero of=/dev/null bs=99M"))
         assert end.out_of_memory
+
         poll_until(lambda: api.get(workspace.id).state == "idle")
         poll_until(lambda: not any((server.data / "executor/workspaces/sandboxes").iterdir()))
         assert api.get(workspace.id).single_user == (mode == "single user")
@@ -98,6 +104,7 @@ def check_ordinary_user(mode, tmp_path, pod_options=None):
         else:
             with pytest.raises(AccordClientError, match="only the user root"):
                 api.start(workspace.id, "true", user="7")
+
         check_autograder(stack.enter_context(Client(server.url)), mode)
         if mode == "range" and pod_options is not None:
             check_missing_ids(server, api, workspace, tmp_path)

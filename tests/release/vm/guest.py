@@ -194,15 +194,18 @@ def a_workspace_of_an_ordinary_user_has_users_limits_and_a_freezer() -> None:
     log_in()  # useradd has given the user a range of uids
     limits = "/sys/fs/cgroup/memory.max /sys/fs/cgroup/cpu.max"
     script = f"id -un; sudo id -un; cat {limits}; {_ALLOCATE.format(40)}; echo $?"
+
     with open_runtime() as runtime:
         run_self_test(runtime, SystemClock())
         with open_container(runtime, memory_bytes=16 * MIB, cores=[0]) as container:
             output = run_in_container(container, script)
             assert output == ["user", "root", str(24 * MIB), "100000", "100000", "137"], output
+
             assert container.count_memory_kills(()) == 1
             assert container.read_memory_bytes() > 0 < container.read_cpu_seconds()
             assert container.measure_disk().used_bytes > 0
             assert not container.has_memory_objects()
+
             assert container.can_freeze
             with container.freeze():
                 assert container.save(
@@ -269,11 +272,13 @@ def a_container_and_a_task_of_an_ordinary_user_reach_only_allowed_hosts() -> Non
         "getent hosts guest.test || echo refused;"
         "timeout 1 bash -c ': </dev/tcp/10.255.255.1/80'; echo $?"
     )
+
     provider = LinuxSandboxProvider(SandboxSettings(allowed_hosts=hosts), SystemClock())
     with open_runtime(provider) as runtime:
         with contextlib.closing(provider.open(0, MIB, network=True)) as sandbox:
             assert bash(sandbox, script).out.split() == [b"sent", b"refused", b"124"]
             assert site.accept()[0].recv(3) == b"GET"
+
         with open_container(runtime, memory_bytes=32 * MIB, has_network=True) as container:
             throttle = container.group.network_throttle
             Router(

@@ -48,6 +48,7 @@ def test_every_page_passes_accessibility_checks(browser: Browser, server: Runnin
         client.put_problem("sum", {"groups": [{"cases": [{"stdin": "1 2", "expected": "3"}]}]})
         client.add_students("algo", ["sam"])
         client.put_assignment("algo/sum")
+
     tabs = [
         f"courses/algo/assignments/sum?tab={tab}"
         for tab in ("submissions", "extensions", "rules", "statement")
@@ -69,6 +70,7 @@ def test_every_page_passes_accessibility_checks(browser: Browser, server: Runnin
         "pools",
     )
     tasks = (f"tasks/{wrong.id}", f"tasks/{raised.id}", f"tasks/{wrong.id}/retry")
+
     failures = []
     for scheme, width in SCHEMES_AND_WIDTHS:
         with browser.new_context(base_url=server.url, color_scheme=scheme) as context:
@@ -92,6 +94,7 @@ def test_every_page_passes_accessibility_checks(browser: Browser, server: Runnin
                     (scheme, path, violation["id"], violation["nodes"][0]["html"])
                     for violation in violations
                 ]
+
     assert failures == []
 
 
@@ -117,17 +120,20 @@ def test_the_mandelbrot_example_is_seen_to_grow_and_ends_as_an_image(
             Server(client.url, "", "auto"), client, EXAMPLES / "mandelbrot", example
         )
         (batch,) = client.batches(search="mandelbrot")
+
         page.goto(f"/batches/{batch.id}")
         page.evaluate("window.neverLoadedAnew = true")
         page.locator("[role=progressbar]:not([aria-valuenow='0'])").wait_for(
             timeout=BATCH_TIMEOUT_MS
         )
         assert page.evaluate("window.neverLoadedAnew")
+
         outcome = wait()
         assert outcome.as_expected, outcome
         for wrong in WRONG_EXPECTATIONS:
             other = replace(example, expect=replace(example.expect, **wrong))
             assert not evaluate_batch(client, other, client.batch(batch.id)).as_expected
+
     wait_for_batch_end(page)
     picture = page.get_by_role("img", name="mandelbrot.png")
     assert picture.evaluate("image => image.decode().then(() => image.naturalWidth)") == 768
@@ -172,6 +178,7 @@ def test_a_quorum_is_asked_for_and_agreement_is_seen_also_on_a_phone(page: Page)
     page.get_by_label("Run on").select_option("any executor")
     page.get_by_label("Compare replicas").select_option("numbers with tolerance")
     page.get_by_label("Tolerance").fill("1e-9")
+
     page.get_by_role("button", name="Run", exact=True).click()
     page.locator("#verdict").wait_for()
     page.get_by_role("link", name="Link to this run").click()
@@ -179,9 +186,11 @@ def test_a_quorum_is_asked_for_and_agreement_is_seen_also_on_a_phone(page: Page)
     expect(rows).to_have_count(2)
     expect(rows.filter(has_text="canonical")).to_have_count(1)
     expect(page.locator("main")).to_contain_text("2 of 2 must agree")
+
     page.set_viewport_size({"width": 360, "height": 740})
     overflow = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
     assert page.evaluate(overflow) == 0
+
     with page.expect_download() as download:
         rows.first.get_by_role("link").click()
     assert float(download.value.path().read_text()) == pytest.approx(1)

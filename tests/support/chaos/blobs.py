@@ -32,6 +32,7 @@ def check_damaged_input(client: Client, damage: Callable[[str], None]) -> None:
     content = f"{SystemIds().random_string()}\n".encode() * _LINES
     digest = hashlib.sha256(content).hexdigest()
     reference = client.upload(io.BytesIO(content))
+
     # The dependency keeps executors from fetching the input before it is damaged.
     gate = client.submit(execute="sleep 600", limits={"wall": 600})
     task = client.submit(
@@ -41,16 +42,19 @@ def check_damaged_input(client: Client, damage: Callable[[str], None]) -> None:
         after=[{"id": gate.id, "on": "end"}],
         priority=1,
     )
+
     damage(digest)
     client.cancel(gate.id)
     with contextlib.suppress(AccordClientError):
         if client.file(task.id, "stdin") != content:
             raise Violation(f"corrupt: the damaged input of {task.id} was served as good")
+
     poll_until(
         lambda: any(replica["outcome"] for replica in client.get(task.id).raw["replicas"]),
         _TIMEOUT_SECONDS,
         f"{task.id} is attempted",
     )
+
     client.upload(io.BytesIO(content))
     if (task := client.wait(task.id, _TIMEOUT_SECONDS)).verdict != "ok":
         raise Violation(

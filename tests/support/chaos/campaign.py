@@ -111,6 +111,7 @@ class Campaign:
                 is_done = judged >= programs and agents.is_done and self.elapsed_seconds >= deadline
                 if self.violations or is_done:
                     break
+
                 first_wait = len(agents.waits)
                 result = self.run_fault(
                     fault, pick, min(programs // (2 * len(faults)), _MAX_PROGRAMS_PER_FAULT)
@@ -119,6 +120,7 @@ class Campaign:
                     result, max_command_wait_seconds=max(agents.waits[first_wait:], default=None)
                 )
                 self.violations += agents.find_violations()
+
         self.violations += agents.find_violations()
         self.workspace_totals = agents.summarize() if workspaces else None
         if not self.violations:
@@ -139,6 +141,7 @@ class Campaign:
         history, new_violations, target = History(), list[str](), ""
         started, recovery_seconds = self.elapsed_seconds, None
         judged = list[int]()
+
         try:
             with (
                 self._create_workload(scene) as load,
@@ -148,11 +151,13 @@ class Campaign:
                 target = fault.choose_target(self.machines, pick)
                 started = self.elapsed_seconds
                 self._echo(f"{format_minutes(started):>6}  {fault.description} ({target}): ")
+
                 with fault.inject(self.machines, target):
                     injected_at = self.elapsed_seconds
                     self._wait_for_recovery()
                     recovery_seconds = self.elapsed_seconds - injected_at
                     self._echo(f"work flowed again after {recovery_seconds:.1f} s\n")
+
                 self.machines.wait_healthy()
                 load.stop()
                 programs.wait_for(min_programs)
@@ -161,10 +166,12 @@ class Campaign:
         except (TimeoutError, AccordClientError, Unavailable, Violation) as error:
             new_violations.append(f"stopped: {fault.description} ({target}), and then: {error}")
             self._echo(f"{new_violations[-1]}\n")
+
         self.machines.add_log_events(history)
         new_violations += find_violations(history)
         self.history.merge(history)
         self.violations += new_violations
+
         replica_counts = [len(task["replicas"]) for task in history.tasks.values()]
         replica_counts += judged
         self.results.append(

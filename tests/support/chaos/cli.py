@@ -146,20 +146,24 @@ def chaos(
         raise CliError("--standalone has no nodes to count. Leave out their numbers.", EXIT_USAGE)
     if not standalone:
         _ensure_servers()
+
     plan = _build_plan(
         _parse_kinds(faults), {} if standalone else counts, minutes, programs, workspaces, seed
     )
+
     echo = partial(print, end="", flush=True, file=sys.stderr if json else sys.stdout)
     echo(f"Seed {plan.seed}. To repeat it: {plan.repeat_command}\n")
     for skip_reason in sorted({*plan.skipped.values()}):
         skipped = [what for what, reason in plan.skipped.items() if reason == skip_reason]
         echo(f"Left out, because {skip_reason}: {'; '.join(skipped)}\n")
+
     run_dir = _create_run_dir(directory)
     for signal_number in SHUTDOWN_SIGNALS:
         signal.signal(signal_number, _interrupt_once)
     report = _run_campaign(plan, run_dir, echo)
     if not report.violations and not keep:
         _remove_cluster_files(run_dir)
+
     _print_summary(report, run_dir, echo)
     if json:
         print((run_dir / "report.json").read_text(encoding="utf-8"), end="")
@@ -203,6 +207,7 @@ def _build_plan(
     missing = {
         kind: reason for kind, probe in probes.items() if kind in wanted and (reason := probe())
     }
+
     capabilities = ChaosCapabilities(
         judicators=counts.get("judicator", 1),
         executors=counts.get("executor", 1),
@@ -214,6 +219,7 @@ def _build_plan(
     if not chosen:
         reasons = "; ".join({*skipped.values()}) or "they need a cluster"
         raise CliError(f"None of these faults is possible here: {reasons}.")
+
     seed = int(SystemIds().jitter() * 1_000_000) if seed is None else seed
     argv = ["--minutes", f"{minutes:g}", "--seed", str(seed)]
     argv += ["--programs", str(programs)] if programs else []
@@ -223,6 +229,7 @@ def _build_plan(
         argv += ["--faults", ",".join(kinds)]
     for role, count in counts.items():
         argv += [f"--{role}s", str(count)] if count != _DEFAULT_NODE_COUNTS[role] else []
+
     return _CampaignPlan(
         faults=chosen,
         skipped=skipped,
@@ -285,6 +292,7 @@ def _run_campaign(
     nodes = [f"{n} {role}{'s' * (n != 1)}" for role, n in plan.node_counts.items()]
     subject = f"{', '.join(nodes[:-1])} and {nodes[-1]}" if nodes else "a standalone server"
     echo(f"Starting {subject} in {run_dir}\n")
+
     interrupted = False
     try:
         with running_cluster(run_dir, plan.node_counts, plan.disabled_kinds) as machines:
@@ -298,6 +306,7 @@ def _run_campaign(
                 interrupted = True
             except (CliError, AccordClientError) as error:  # a node that does not start again
                 campaign.violations.append(f"stopped: {error}")
+
             _ignore_signals()
             report = _write_report(plan, run_dir, campaign, versions, interrupted=interrupted)
             echo("\nStopping the cluster. This takes some seconds\n" if interrupted else "")
@@ -308,6 +317,7 @@ def _run_campaign(
         raise CliError(
             f"The cluster does not start: {error}. Its logs are in {run_dir}."
         ) from error
+
     return report
 
 
@@ -337,6 +347,7 @@ def _write_report(
             evidence=str(run_dir) if campaign.violations else "",
         )
     )
+
     (run_dir / "history.json").write_bytes(msgspec.json.encode(campaign.history))
     (run_dir / "report.json").write_text(render_json(result), encoding="utf-8")
     (run_dir / "report.html").write_text(render_html(result), encoding="utf-8")
@@ -380,11 +391,13 @@ def _print_summary(report: CampaignReport, run_dir: Path, echo: Callable[[str], 
             f"restarts. Commands waited {totals.median_wait_seconds:.1f} s (median), "
             f"{totals.max_outage_seconds:.1f} s (worst).\n"
         )
+
     echo(f"{report.summary}\n")
     for violation in report.violations[:_MAX_PRINTED_VIOLATIONS]:
         echo(f"  {violation}\n")
     if len(report.violations) > _MAX_PRINTED_VIOLATIONS:
         echo(f"  and {len(report.violations) - _MAX_PRINTED_VIOLATIONS} more in the report\n")
+
     if report.violations:
         echo(f"All logs are in {run_dir}\n")
     echo(f"Report: {run_dir / 'report.html'}\n")

@@ -186,6 +186,7 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
             self._check_token(token)
             self._check_tasks(writes)
             self._batches.check(writes)
+
             self._fence = msgspec.structs.replace(self._fence, commits=self._fence.commits + 1)
             for batch in writes.added_batches:
                 self._batches.add(batch, self._count_tasks(batch.id))
@@ -195,6 +196,7 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
                 self._set_references(
                     f"batch {batch.id}", batch.user, batch_blobs(batch), batch.created
                 )
+
             changes = CounterChanges()
             for task, index in indexed:
                 self._set_references(task.id, task.user, referenced_blobs(task), task.add_time)
@@ -207,6 +209,7 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
                     changes.count(self._tasks.index(id_), None)
                     self._tasks.remove(id_)
                     self.drop_output(id_)
+
             for batch_id, drift in writes.corrections.items():
                 changes.deltas.update({(batch_id, status): n for status, n in drift.items()})
             for batch_id in writes.purged_batches:
@@ -214,6 +217,7 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
                     for batch, _ in self._batches.get([batch_id]).values():
                         self._set_references(f"batch {batch_id}", batch.user, (), batch.created)
                     self._batches.remove(batch_id)
+
             self._write_executors(writes)
             return self._batches.apply_changes(changes, self.now())
 

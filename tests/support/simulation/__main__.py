@@ -16,6 +16,7 @@ def main() -> int:
     parser.add_argument("--executors", type=int, help="run a large history with this many")
     parser.add_argument("--tasks", type=int, default=100_000, help="the tasks of a large history")
     options = parser.parse_args()
+
     gc.set_threshold(300_000)  # otherwise a large history spends most of its time in collections
     failure_count = 0
     digest = ""
@@ -30,6 +31,7 @@ def main() -> int:
                 raise
             failure_count += 1
             print(error, flush=True)
+
     print(f"{failure_count} of {options.count} failed. The last that passed stored {digest[:16]}.")
     return 1 if failure_count else 0
 

@@ -86,19 +86,23 @@ class Cluster:
         if world.time < MAX_IDLE_SECONDS or world.is_recovering_at(world.time):
             self._idle_since.clear()
             return
+
         for machine in self.machines.values():
             if not self._is_recovering(machine.faulty_until):
                 self._check_deliveries(machine)
                 self._check_cancellations(machine)
+
         queues = self.store.queues()
         ids = [i for q in queues for i in self.store.queued_ids(q, None, INSPECTED_TASKS_PER_QUEUE)]
         tasks = [*self.store.get(ids).values()]
         self._excuse_saturated_leader()
+
         self._idle_since = {
             name: self._idle_since.get(name, world.time)
             for name, machine in (self.machines.items() if tasks else ())
             if machine.process.jobs.demand.vacant_slots() and self._could_run_any(machine, tasks)
         }
+
         for name, since in self._idle_since.items():
             world.check(world.time - since <= MAX_IDLE_SECONDS, f"{name} is idle while tasks wait")
 

@@ -78,6 +78,7 @@ class ExecutorProcess:
         self._info = info = replace(
             machine.info, registration=RegistrationId(world.random_string())
         )
+
         self._report_timer = Timer(world, self._send_due_report)
         self._slot_timer = Timer(world, self._fill_slots)
         self._table = JobTable(
@@ -88,6 +89,7 @@ class ExecutorProcess:
         )
         self.jobs = self._table._state
         """What the invariants inspect. There is only one thread, so they need no lock."""
+
         settings = ExecutorSettings(lease=machine.servers.lease)
         self._table.start_reporting(info, settings, world.jitter, lambda: 1)
         self._handler = ResponseHandler(self._table, self._discard, partial(world.check, False))
@@ -95,6 +97,7 @@ class ExecutorProcess:
         """The programs that are running."""
         self._idle_threads = REPORT_THREADS
         self._max_offered_slots = 0
+
         self._table.restore([*machine.spool.values()])
         self._report_timer.set(world.jitter())
 
@@ -205,6 +208,7 @@ class ExecutorProcess:
             return
         job = activity.job
         self._machine.observe_run(job.required_assignment.task, elapsed * job.resources.slots)
+
         finished = FinishedReplica(
             task=job.key[0], number=job.key[1], registration=job.registration
         )
@@ -224,4 +228,5 @@ class ExecutorProcess:
             )
             self._machine.finished.add(job.key)
             self._table.finish(activity, entry.finished, entry)
+
         self._fill_slots()

@@ -63,9 +63,11 @@ def _run_small_cluster(world: World, spool: Path) -> Cluster:
     )
     load = Load(cluster, has_files=world.happens(0.5))
     load.schedule(LOAD_SECONDS)
+
     # Swarm testing: a few kinds of fault, often, find more than all of them together.
     kinds = draw.sample(FAULTS, draw.choice((1, 2, 3, len(FAULTS))))
     _schedule_faults(cluster, kinds, draw.randrange(10), LOAD_SECONDS)
+
     world.run(LOAD_SECONDS + 1)
     _drain(cluster)
     if load.has_files:
@@ -86,6 +88,7 @@ def run_large_history(seed: int, executor_count: int, task_count: int) -> str:
             user_count=100,
             commit_seconds=0.02,
         )
+
         mean_seconds, tasks_per_call = 2.0, 100
         busy_seconds = task_count * mean_seconds / (8 * executor_count)
         world.deadline = busy_seconds + DRAIN_SECONDS
@@ -94,8 +97,10 @@ def run_large_history(seed: int, executor_count: int, task_count: int) -> str:
             program = Program(mean_seconds * (0.5 + world.jitter()))
             submit = partial(user.submit, tasks_per_call, program)
             world.call_later(0.8 * busy_seconds * world.jitter(), submit)
+
         for kind in FAULTS:
             _schedule_faults(cluster, [kind], 1, busy_seconds)
+
         world.run(busy_seconds)
         _drain(cluster)
     return cluster.store.trace.hexdigest()

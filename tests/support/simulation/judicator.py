@@ -80,13 +80,16 @@ class JudicatorProcess:
         self.is_committing = False
         self.open_calls: dict[Callable[[AccordError], None], None] = {}
         """For each call that it has not answered, the function that fails it."""
+
         self._servers = servers
         self._world = world = servers.world
         self._postponed: list[Callable[[], object]] = []
+
         store = _Link(servers.store, self._check_store)
         vars(store).update(now=world.now, commit=self._commit, find_referrers=self._find_referrers)
         blobs = _Link(servers.blobs, self._check_store)
         vars(blobs).update(has_outage=servers.blobs.has_outage, remove=self._remove_blobs)
+
         self.service = JudicatorService(
             store=cast(Store, store),
             blobs=cast(BlobStore, blobs),

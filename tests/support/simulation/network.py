@@ -117,6 +117,7 @@ class _Call:
                 reply = self._invoke(process, len(self._path) > 1)
             except AccordError as error:
                 reply = error
+
             if isinstance(reply, Future):
                 reply.add_done_callback(lambda done: self._reply(done.exception() or done.result()))
             else:

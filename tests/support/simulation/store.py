@@ -62,6 +62,7 @@ class CheckedStore(MemoryStore):
             # Only the leader writes tasks. The real stores' own checks are a second line of defense.
             self._world.check(False, "the leader has decided on a state that is not the stored one")
             raise
+
         for task in writes.updated:
             self._check_change(previous[task.id], task)
         stored = (*writes.added, *writes.updated)
@@ -74,12 +75,14 @@ class CheckedStore(MemoryStore):
         for task in filter(None, map(previous.get, writes.purged)):
             self._check_deletion(task)
             self._blobs.set_references(f"task {task.id}", task.user, ())
+
         self._record_batches(writes)
         for executor in writes.executors:
             self._world.check(
                 executor.state is not ExecutorState.LOST or self.may_be_lost(executor.name),
                 f"{executor.name} was declared lost, although it had no fault",
             )
+
         changed = [(task.id, task.version) for task in (*writes.added, *writes.updated)]
         self.trace.update(repr((self._world.time, token, changed)).encode())
         return due_batches

@@ -203,6 +203,7 @@ class BatchStoreSuite:
             reduce_round=2,
             omitted=1,
         )
+
         commit(self.store, added_batches=[full])
         assert self.store.batches([BATCH_ID])[BATCH_ID][0] == full
 
@@ -479,12 +480,14 @@ class BatchStoreSuite:
         slow = judged(2, Verdict.TIME_LIMIT)
         slow_to_compile = judged(3, Verdict.TIME_LIMIT, has_compiled=False)
         self.store_batch(crashed, slow, slow_to_compile)
+
         _, counters = self.store.batches([BATCH_ID])[BATCH_ID]
         assert counters.by_display_status == {"runtime_error": 1, "time_limit": 2}
         assert counters.by_status == {Status.RUN_FAILED: 2, Status.COMPILE_FAILED: 1}
         assert self.store.counts() == counters.by_status
         assert self.store.find_drift(BATCH_ID) == {}
         assert self.store.batch_tasks(BATCH_ID, [Status.RUN_FAILED]) == [crashed, slow]
+
         matches = {
             ("runtime_error",): [crashed],
             ("time_limit",): [slow_to_compile, slow],

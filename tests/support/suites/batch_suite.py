@@ -219,8 +219,10 @@ class BatchSuite:
             name="{n}{c}",
             execute=make_step(command="echo {n} ${n}", args=("{c}",), env={"X": "{n}"}),
         )
+
         batch = judicator.create_batch(make_sweep(template=template, axes=axes))
         assert (batch.total, batch.closed is None) == (4, False)
+
         assignments = sorted(wait_for_assignments(machine, 4), key=lambda a: a.task.id)
         assert [assignment.task.parameters for assignment in assignments] == [
             {"n": 0, "c": "a b"},
@@ -230,6 +232,7 @@ class BatchSuite:
         ]
         step = assignments[3].task.spec.execute
         assert (step.command, step.args, step.env) == ("echo 1 ${n}", ("0.5",), {"X": "1"})
+
         machine.finish(*assignments)
         assert wait_until_done(judicator, batch.id).counters.counts == {Status.SUCCESS: 4}
 
@@ -289,14 +292,17 @@ class BatchSuite:
         machine.hello()
         reduce = make_task_request(name="sum up")
         batch = judicator.create_batch(make_sweep(2, reduce=reduce))
+
         assignments = sorted(wait_for_assignments(machine, 2), key=lambda a: a.task.id)
         output_files = {"out/a.txt": inline_content(b"kept")}
         machine.finish(assignments[0], end=make_result(b"zero\n", output_files=output_files))
         machine.finish(assignments[1], end=make_result(b"", verdict=Verdict.RUNTIME_ERROR))
+
         (reduce_run,) = wait_for_assignments(machine, 1)
         assert reduce_run.task.name == "sum up"
         assert reduce_run.task.reduces == batch.id
         assert judicator.batch(batch.id).status is BatchStatus.FINISHING
+
         archive = _read_data_archive(judicator, reduce_run.task.spec)
         rows = [json.loads(line) for line in archive.read("results.jsonl").splitlines()]
         assert [(line["index"], line["parameters"], line["status"]) for line in rows] == [
@@ -306,6 +312,7 @@ class BatchSuite:
         assert rows[0]["stdout"] == "zero\n"
         path = rows[0]["files"]["out/a.txt"]["path"]
         assert (path, archive.read(path)) == ("files/0/out/a.txt", b"kept")
+
         machine.finish(reduce_run)
         view = wait_until_done(judicator, batch.id)
         assert (view.batch.reduce_task, view.reduce_status) == (reduce_run.task.id, Status.SUCCESS)
@@ -374,15 +381,18 @@ class BatchSuite:
         machine.finish(assignments[1], end=make_result(verdict=Verdict.RUNTIME_ERROR))
         machine.finish(*wait_for_assignments(machine, 1))
         wait_until_done(judicator, batch.id)
+
         view = judicator.retry_batch(batch.id)
         assert view.status is BatchStatus.RUNNING
         (again,) = wait_for_assignments(machine, 1)
         assert (again.task.retry_of, again.task.parameters) == (assignments[1].task.id, {"n": 1})
         assert index_and_attempt(again.task.id) == (1, 1)
+
         machine.finish(again)
         (reduce_run,) = wait_for_assignments(machine, 1)
         assert reduce_run.task.reduces == batch.id
         machine.finish(reduce_run)
+
         view = wait_until_done(judicator, batch.id)
         assert view.counters.counts == {Status.SUCCESS: 3}
         assert [line["status"] for line in result_lines(judicator, batch.id)] == ["success"] * 3

@@ -147,7 +147,9 @@ class _Adding:
                 command="cat", args=("-n",), env={"A": "1"}, stdin=inline_content(b"in")
             ),
         )
+
         (task,) = judicator.add([new])
+
         view = judicator.get(task.id)
         assert view.status is Status.PENDING
         assert view.task == task
@@ -555,6 +557,7 @@ class _Working:
         machine = FakeExecutor(judicator)
         machine.hello()
         (task,) = judicator.add([make_task_request()])
+
         (assignment,) = machine.take()
         assert (assignment.task.id, assignment.task.spec, assignment.registration) == (
             task.id,
@@ -562,6 +565,7 @@ class _Working:
             "s1",
         )
         assert judicator.get(task.id).status is Status.RUNNING
+
         held = HeldReplica(
             task=task.id, number=assignment.number, registration=assignment.registration
         )
@@ -572,6 +576,7 @@ class _Working:
             machine.report(progress=(msgspec.structs.replace(held, phase=phase),))
             view = judicator.get(task.id)
             assert (view.status, view.phases) == (status, {assignment.number: phase})
+
         clock.advance(1)
         response = machine.finish(assignment, end=make_result(b"out"))
         assert response.acknowledged == ((task.id, assignment.number),)
@@ -874,12 +879,14 @@ class _Idempotency:
         machine.hello()
         judicator.add([make_task_request() for _ in range(20)])
         assignments = machine.take(20)
+
         calls = [
             BackgroundCall(
                 partial(machine.finish, *assignments, end=make_result(str(number).encode()))
             )
             for number in range(4)
         ]
+
         keys = {(assignment.task.id, assignment.number) for assignment in assignments}
         responses = []
         for call in calls:
@@ -887,6 +894,7 @@ class _Idempotency:
                 responses.append(call.result())
             except Superseded:  # a push that was overtaken on the way
                 continue
+
         assert responses
         assert all(set(response.acknowledged) == keys for response in responses)
         for assignment in assignments:
@@ -1372,14 +1380,17 @@ class _Following:
         reader = Reader(judicator, task.id)
         reader.read_all()
         assert reader.statuses == [Status.PENDING]
+
         (assignment,) = machine.take()
         waiting = BackgroundCall(lambda: reader.read(LONG_POLL_SECONDS))
         assert waiting.result()
+
         waiting = BackgroundCall(lambda: reader.read(LONG_POLL_SECONDS))
         clock.wait_for_wait(LONG_POLL_SECONDS)
         machine.report(output=(self._chunk(assignment, 0, b"one "),))
         assert waiting.result()
         assert reader.streams == {(0, "stdout"): b"one "}
+
         waiting = BackgroundCall(lambda: reader.read(LONG_POLL_SECONDS))
         clock.wait_for_wait(LONG_POLL_SECONDS)
         held = HeldReplica(
@@ -1391,6 +1402,7 @@ class _Following:
         machine.report(progress=(held,))
         assert waiting.result()
         assert reader.statuses == [Status.PENDING, Status.RUNNING, Status.COMPILING]
+
         machine.finish(assignment, end=make_result(b"one two"))
         reader.read_all()
         assert reader.done
@@ -1621,6 +1633,7 @@ class _Courses:
             "algo", TINA, CourseChange(title="Algorithms", students=(ANN, ANN))
         )
         assert (created.owner, created.title, created.students) == (TINA, "Algorithms", (ANN,))
+
         changed = ProblemStub(judicator.channel).change_course(
             "algo", BOB, CourseChange(timezone="Asia/Tokyo")
         )
@@ -1629,6 +1642,7 @@ class _Courses:
             "Algorithms",
             "Asia/Tokyo",
         )
+
         assert ProblemStub(judicator.channel).list_all_courses().items == (changed,)
         assert (
             ProblemStub(judicator.channel).list_courses(ANN)
@@ -1637,11 +1651,13 @@ class _Courses:
         )
         assert not ProblemStub(judicator.channel).list_courses(BOB).items
         assert not ProblemStub(judicator.channel).list_courses("").items
+
         for name, students in (("a/b", (ANN,)), ("algo", (UserName("a b"),))):
             with pytest.raises(Invalid):
                 ProblemStub(judicator.channel).change_course(
                     name, TINA, CourseChange(students=students)
                 )
+
         ProblemStub(judicator.channel).delete_course("algo")
         assert not ProblemStub(judicator.channel).list_all_courses().items
         with pytest.raises(NotFound):
@@ -1819,9 +1835,11 @@ class _Problems:
         (score,) = ProblemStub(judicator.channel).scores(query).items
         assert (score.user, score.score, score.attempts) == (SAM, None, 1)
         assert ProblemStub(judicator.channel).rejudge(["sum"], "", "", "") == RejudgeProgress()
+
         machine = FakeExecutor(judicator)
         machine.hello()
         machine.finish(*machine.take(), end=make_result(points=2.0))
+
         ProblemStub(judicator.channel).put_problem(make_version(judicator))
         assert ProblemStub(judicator.channel).rejudge(["sum"], "eve", "", "") == RejudgeProgress()
         rejudged = ProblemStub(judicator.channel).rejudge(["sum"], SAM, "", "")
@@ -1829,9 +1847,11 @@ class _Problems:
             None,
             TINA,
         )
+
         (again,) = machine.take()
         assert (again.task.user, again.task.retry_of) == (SAM, task.id)
         machine.finish(again, end=make_result(points=5.0))
+
         (score,) = ProblemStub(judicator.channel).scores(query).items
         assert (score.score, score.version, score.attempts) == (5.0, 2, 1)
         assert score.versions == {1: 2.0, 2: 5.0}

@@ -263,8 +263,10 @@ class RedundancySuite:
             language="python",
         )
         task = add_redundant_task(judicator, comparator=program)
+
         run_replica(first, make_result(b"a", output_files={"x/y": inline_content(b"kept")}))
         run_replica(second, b"b")
+
         (assignment,) = third.take()
         spec = assignment.task.spec
         assert spec.source is not None
@@ -275,6 +277,7 @@ class RedundancySuite:
             "results/1/stdout",
         ]
         assert (spec.language, spec.execute.args) == ("python", ("-v", "0", "1"))
+
         third.finish(assignment, end=make_comparison_result([[1, 0]]))
         assert judicator.get(task.id).status is Status.SUCCESS
 

@@ -458,16 +458,19 @@ for flags in (os.O_RDWR, os.O_WRONLY | os.O_TRUNC, os.O_WRONLY | os.O_APPEND):
     except OSError:
         pass
 """
+
     fd = syscalls.memfd_create("stdin")
     try:
         os.write(fd, b"12")
         syscalls.seal(fd)
         os.lseek(fd, 0, os.SEEK_SET)
+
         with open_sandbox(provider) as sandbox:
             argv = ("python3", "-c", program)
             command = Command(argv=argv, env={"PATH": PATH}, limits=LIMITS, stdin=fd)
             out = bytearray()
             sandbox.run(command, out.extend, out.extend, threading.Event())
+
         assert bytes(out) == b"b'12' 12 0 12\n"
         assert os.pread(fd, 10, 0) == b"12"
     finally:
@@ -1361,16 +1364,19 @@ def uncaught_exception_is_recorded_without_changing_output(
             if recorded:
                 env["PYTHONPATH"] = provider.recorder_dir
             outcomes.append(execute(sandbox, "python3", "main.py", env=env, recorded=recorded))
+
     plain, outcome = outcomes
     assert plain.ran.crash_record == b"", plain
     assert (plain.ran.exit_code, outcome.ran.exit_code) == (1, 1), outcome
     assert plain.err.endswith(b"Odd: call 1\n"), plain.err
     if b"/accord-sandbox-" not in plain.err:  # otherwise the paths differ between sandboxes
         assert outcome.err == plain.err, outcome.err
+
     if not provider.recorder_dir:
         return
     exception = msgspec.json.decode(outcome.ran.crash_record, type=ExceptionInfo)
     assert (exception.type, exception.message) == ("__main__.Odd", "call 1"), exception
+
     last = exception.frames[-1]
     assert (last.file.rpartition("/")[2], last.line, last.function) == ("main.py", 14, "inner")
     assert last.locals["number"] == "7", last

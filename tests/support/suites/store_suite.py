@@ -314,6 +314,7 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
             failed(3, "No box 9."),
         ]
         add_tasks(self.store, [*similar, failed(4), succeeded(5), task(6)])
+
         first, second = self.store.dead_letters(None, 10)
         assert first.name.startswith("internal_fail:internal:")
         assert (first.count, first.latest.id, first.latest.failure_message) == (
@@ -324,6 +325,7 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
         assert second.count == 1
         assert [group.count for group in self.store.dead_letters(bob, 10)] == [1]
         assert len(self.store.dead_letters(None, 1)) == 1
+
         page = self.store.search(TaskQuery(dead_letter_group=first.name, limit=2))
         assert [item.id for item in page.items] == [task_id(3), task_id(2)]
         assert page.total == 3
@@ -331,6 +333,7 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
         assert [item.id for item in rest.items] == [task_id(1)]
         mine = TaskQuery(dead_letter_group=first.name, user=bob, status=(Status.FAILED,))
         assert [item.id for item in self.store.search(mine).items] == [task_id(2)]
+
         replayed = msgspec.structs.replace(
             self.store.get([task_id(4)])[task_id(4)], replayed_by=task_id(6)
         )
@@ -519,11 +522,13 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
             "{}",
             "%",
         ]
+
         add_tasks(
             self.store, [task(n, labels={text: text}) for n, text in enumerate(texts, start=1)]
         )
         for n, text in enumerate(texts, start=1):
             assert self.search(labels={text: text}) == [n]
+
         commit(self.store, purged=[task_id(n) for n in range(1, 10)])
         add_tasks(self.store, [task(20)])
         for text in texts:
@@ -820,6 +825,7 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
         step = Step(command="true", limits=DEFAULT_EXECUTE_LIMITS)
         waits = {"spec": Spec(execute=step, after=after), "replicas": ()}
         waiting = [task(n, **waits) for n in (3, 4, 5)]
+
         add_tasks(
             self.store, [task(1, has_dependents=True), succeeded(2, has_dependents=True), *waiting]
         )
@@ -828,6 +834,7 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
             task_id(n) for n in (3, 4, 5)
         ]
         assert len(self.store.tasks_held_by(dependency_holder(task_id(1)), 2)) == 2
+
         notified = task(3, **waits, dependency_outcomes=(DependencyOutcome(id=task_id(1)),))
         update_tasks(self.store, [notified, succeeded(2)])
         assert task_ids(self.store.tasks_held_by(dependency_holder(task_id(1)))) == [
@@ -1092,6 +1099,7 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
         self.store.put_token(_token("t1"), User(name=UserName("alice"), weight=2.0))
         self.store.put_if_absent("seed", b"\x00\xff")
         self.store.put_progress([_progress(1)])
+
         assert [Record(kind, document) for kind, document in self.store.dump()] == [
             *(Record(RecordKind.TASK, encode(item)) for item in tasks),
             Record(RecordKind.BATCH, encode(batch(1))),

@@ -87,6 +87,7 @@ def generate_code(definition: str, name: str, directory: Path) -> Generated:
     source, package = directory / "accord.thrift", directory / name
     source.write_text(definition)
     package.mkdir()
+
     argv: list[str | Path] = [
         "thrift",
         "-strict",
@@ -98,6 +99,7 @@ def generate_code(definition: str, name: str, directory: Path) -> Generated:
         source,
     ]
     subprocess.run(argv, check=True)
+
     sys.path.insert(0, str(directory))
     try:
         importlib.invalidate_caches()

@@ -72,6 +72,7 @@ def test_html_report_is_complete_and_self_contained(interrupted):
             skipped={"the disk of a mongod is full": "small disks need root"},
         )
     )
+
     for text in (
         "1 guarantee was violated.",
         "ran twice: replica 0 of &lt;A&gt;",

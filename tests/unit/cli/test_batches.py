@@ -109,11 +109,13 @@ def test_a_template_is_a_command_a_source_or_a_task(tmp_path, monkeypatch):
     (tmp_path / "task.json").write_text(
         '{"language": "python", "source": "x", "limits": {"cpu": 1}}'
     )
+
     assert build_template("echo {n}", TaskOptions()) == {"execute": {"command": "echo {n}"}}
     assert build_template("true", TaskOptions()) == {"execute": {"command": "true"}}
     assert build_template("echo x > out.py", TaskOptions())["execute"] == {
         "command": "echo x > out.py"
     }
+
     assert build_template(
         "prog.py", TaskOptions(args=["{n}"], fields={"limits": {"wall": 2.0}})
     ) == {
@@ -123,6 +125,7 @@ def test_a_template_is_a_command_a_source_or_a_task(tmp_path, monkeypatch):
         "limits": {"wall": 2.0},
     }
     assert build_template("prog.py", TaskOptions(language="bash"))["language"] == "bash"
+
     assert build_template("task.json", TaskOptions(fields={"limits": {"wall": 2.0}}))["limits"] == {
         "cpu": 1,
         "wall": 2.0,
@@ -319,6 +322,7 @@ def test_a_bar_shows_how_far_it_is_and_leaves_one_line(monkeypatch):
     terminal = Terminal()
     monkeypatch.setattr(sys, "stderr", terminal)
     bar = progress.create_progress_display(FakeClock())
+
     bar.update(
         ProgressState(
             total=20,
@@ -330,11 +334,13 @@ def test_a_bar_shows_how_far_it_is_and_leaves_one_line(monkeypatch):
         )
     )
     bar.update(ProgressState(total=20, finished=6, status="running"))  # too soon after the other
+
     drawn = re.sub(r"\x1b\[[0-9;?]*[a-zA-Z]", "", terminal.getvalue()).strip("\r\n")
     assert drawn.startswith("running")
     assert "5 of 20 done (25 %), 2.0 a second, 8 s left, 1 time limit" in drawn
     assert "6 of 20" not in drawn
     assert len(drawn.splitlines()[-1]) <= 87
+
     bar.finish(ProgressState(total=20, finished=20, status="done"))
     assert terminal.getvalue().endswith("done: 20 of 20 done (100 %)\n")
 

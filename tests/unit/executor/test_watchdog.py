@@ -143,8 +143,10 @@ def test_executor_gives_up_after_six_leases_without_a_response(tmp_path: Path):
         presets={},
         reconnect=silent.rebuild,
     )
+
     executor.start()
     silent.wait_for_calls(1)
+
     for lease in range(1, 7):
         assert executor.failure is None
         clock.wait_for_wait(LEASE_SECONDS)
@@ -153,6 +155,7 @@ def test_executor_gives_up_after_six_leases_without_a_response(tmp_path: Path):
             clock.wait_for_wait(0.075)  # the report was broken, and is repeated after that pause
         if lease == 4:
             silent.wait_for_calls(2)
+
     assert executor.wait()
     assert executor.hung
     assert executor.failure is not None

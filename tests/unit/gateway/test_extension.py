@@ -42,6 +42,7 @@ def test_every_page_renders_without_apps(kernel):
         kernel.executor.take(), Result(verdict=Verdict.OK, execute=StepResult(exit_code=0))
     )
     batch = kernel.post("/api/v1/batches", json={"tasks": [PROGRAM]}, token=admin).json["id"]
+
     paths = [
         rule.rule.replace("<task_id>", task).replace("<batch_id>", batch)
         for rule in kernel.app.url_map.iter_rules()
@@ -49,10 +50,12 @@ def test_every_page_renders_without_apps(kernel):
         and "GET" in rule.methods
         and "name" not in rule.arguments
     ]
+
     for path in [*paths, "/api/swagger", "/api/openapi.json"]:
         response = kernel.get(path, token=admin)
         assert response.status_code == 200, path
         assert not re.search(r'"(/api/v1)?/(problems|courses|pools)', response.text), path
+
     # The counters are the process's, so they may name routes of other tests' applications.
     assert kernel.get("/metrics", token=admin).status_code == 200
     assert {"/", "/executors", "/users", f"/tasks/{task}", f"/batches/{batch}"} <= set(paths)

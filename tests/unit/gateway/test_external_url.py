@@ -34,6 +34,7 @@ def test_every_link_of_every_page_and_response_has_the_prefix(published: Site) -
     task = published.submit(admin)
     outputs = {"plot.png": inline_content(PNG)}
     published.executor.finish(published.executor.take(), make_result(output_files=outputs))
+
     problem = put_problem(published, admin)
     assert published.post("/courses", data={"name": "algo"}, token=admin).status_code == 303
     published.post("/courses/algo", data={"problems": "sum"}, token=admin)
@@ -41,9 +42,11 @@ def test_every_link_of_every_page_and_response_has_the_prefix(published: Site) -
     (student,) = re.findall(rf"{ROOT}/sign-in#([\w-]+)", invitation.text)
     submission = submit(published, student)
     finish_with_points(published, 100)
+
     sweep = {"template": TEMPLATE, "parameters": {"n": {"range": [0, 1]}}}
     created = published.post("/api/v1/batches", json=sweep, token=admin)
     assert created.json is not None
+
     pages = [
         rule.rule
         for rule in published.app.url_map.iter_rules()
@@ -62,6 +65,7 @@ def test_every_link_of_every_page_and_response_has_the_prefix(published: Site) -
     assert {f"{ROOT}/api/swagger", f"{ROOT}/courses/algo/scores"} <= visited
     assert f"{ROOT}/tasks/{task['id']}/images/plot.png" in visited
     assert f"{ROOT}/tasks/{submission['id']}" in crawl_as(student, ["/"])
+
     published.call("DELETE", created.location, token=admin)
     assert (
         f'"page": "{PREFIX}/batches/'

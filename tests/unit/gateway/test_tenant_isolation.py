@@ -33,6 +33,7 @@ def alice_resources(site) -> dict[str, str]:
     alice = site.token(ALICE, Role.SUBMITTER)
     digest = hashlib.sha256(LARGE).hexdigest()
     assert site.call("PUT", f"/api/v1/blobs/{digest}", data=LARGE, token=alice).status_code == 201
+
     document = {
         "name": MARKER,
         "labels": {"app": MARKER},
@@ -45,6 +46,7 @@ def alice_resources(site) -> dict[str, str]:
         "source": {"files": {MARKER: MARKER, "large": {"sha256": digest}}},
         "assimilate": {"handler": "append"},
     }
+
     failed = site.submit(alice, **document)
     failure = Failure(error_class=ErrorClass.BAD_INPUT, message=MARKER, started=True)
     site.executor.finish(site.executor.take(), failure)
@@ -52,6 +54,7 @@ def alice_resources(site) -> dict[str, str]:
     site.executor.finish(
         site.executor.take(), make_result(output_files={MARKER: inline_content(LARGE)})
     )
+
     template = {**document, "execute": {"command": f"echo {MARKER}"}}
     batch = site.post(
         "/api/v1/batches",
@@ -59,6 +62,7 @@ def alice_resources(site) -> dict[str, str]:
         token=alice,
     )
     assert batch.status_code == 201, batch.text
+
     running = site.executor.take()
     site.submit(alice, **document, requires={"tags": [MARKER]})  # for which there is no executor
     site.submit(alice, **document, requires={"isolation": "bwrap+poll"})
@@ -66,6 +70,7 @@ def alice_resources(site) -> dict[str, str]:
     site.executor.print(running, 0, MARKER.encode())
     site.judicator.housekeeping.step()
     assert site.get(f"/api/v1/tasks/{failed['id']}", token=alice).json["status"] == "failed"
+
     return {
         "task_id": done["id"],
         "batch_id": batch.json["id"],
@@ -95,6 +100,7 @@ def test_no_route_leaks_another_users_tasks(site, alice_resources):
         for task in ("task_id", "running", "failed")
         for url in readable_urls(site, {**alice_resources, "task_id": alice_resources[task]})
     }
+
     for url in sorted(urls):
         for accept in ("application/json", "text/html"):
             headers = {"Accept": accept}
@@ -111,6 +117,7 @@ def test_no_route_leaks_another_users_tasks(site, alice_resources):
                     alice_resources["batch_id"],
                 ):
                     assert private not in body, (url, private)
+
     assert len(set(visible_to_admin)) > 20, "the control has failed: an administrator sees it all"
 
 

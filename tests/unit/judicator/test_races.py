@@ -192,12 +192,14 @@ def test_many_executors_and_users_at_once_lose_and_double_nothing(world: Judicat
         tasks += world.judicator.add([make_task_request() for _ in range(10)])
         if turn % 3 == 0:
             _cancel(world, tasks[-1])
+
     for task in tasks:
         assert world.judicator.get(task.id, 60).status.done
     world.judicator.stop()
     for worker in workers:
         with pytest.raises(NotLeader):
             worker.result()
+
     runs = [id_ for ids in accepted for id_ in ids]
     assert len(runs) == len(set(runs)), "every task was given once"
     for task in tasks:

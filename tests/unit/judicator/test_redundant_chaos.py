@@ -223,17 +223,20 @@ def assert_quorum(task: Task) -> None:
     if status_of(task) is not Status.SUCCESS:
         assert status_of(task) is Status.FAILED  # by chance, too much may go wrong
         return
+
     results = [r for r in task.replicas if r.outcome is Outcome.SUCCESS]
     valid = [r for r in results if r.validity.value == "valid"]
     assert len(results) >= quorum_of(task)
     assert len(valid) > quorum_of(task) // 2
     assert task.canonical in [r.number for r in valid]
+
     distinct = task.spec.redundancy.distinct
     if distinct != "none":
         assert len({r.executor for r in results}) == len(results)
     owners = [r.owner for r in results if r.owner]
     if distinct == "owner":
         assert len(set(owners)) == len(owners)
+
     if quorum_of(task) > 1:
         canonical = task.replica(task.canonical or 0)
         assert canonical is not None

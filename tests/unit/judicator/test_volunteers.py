@@ -73,16 +73,19 @@ def test_public_task_yields_only_what_two_owners_produced(
     judicator.extend_batch(
         batch.id, 0, [make_task_request(**public_fields(comparator=comparator))], True
     )
+
     (assigned,) = eve.take()
     task_id = assigned.task.id
     eve.finish(assigned, end=produce(b"evil", stdout, b"evil"))
     assert judicator.follow(task_id, "", 0).chunks == ()
     ada.finish(*ada.take(), end=produce(b"good"))
+
     view = judicator.get(task_id)
     result = result_of(view.task)
     assert (view.status, view.task.canonical) == (Status.SUCCESS, assigned.number)
     assert result
     assert (list(result.output_files), result.dropped_output_files) == (["same"], ("pickle",))
+
     assert all(
         c.inline != b"evil" for r in view.task.replicas if r.result for c in r.result.contents()
     )

@@ -59,8 +59,10 @@ def test_restore_recovers_all_records_blobs_and_counters(parts, file):
     header, contents = backup.verify_backup(file)
     assert (header.version, header.created) == ("1.2", store.now())
     assert (contents.records["task"], contents.blobs, contents.bytes) == (800, 5, 10_000)
+
     new_store, new_blobs = MemoryStore(FakeClock()), MemoryBlobs(FakeClock())
     backup.restore_backup(file, new_store, new_blobs)
+
     assert sorted(_records_except_executors(new_store)) == sorted(_records_except_executors(store))
     (restored_executor,) = new_store.executors()
     assert (restored_executor.state, restored_executor.last_report) == (ExecutorState.DRAINING, 0.0)
@@ -68,9 +70,11 @@ def test_restore_recovers_all_records_blobs_and_counters(parts, file):
     assert rpc_method.decode_response(rpc_method.encode_response(1, [restored_executor]), 1) == [
         restored_executor
     ]
+
     assert new_store.counts() == store.counts()
     counters = [s.batches([batch_id(1)])[batch_id(1)][1].counts for s in (store, new_store)]
     assert counters[0] == counters[1]
+
     assert {d: b"".join(new_blobs.read(d)) for d in new_blobs.digests()} == {
         d: b"".join(blobs.read(d)) for d in blobs.digests()
     }

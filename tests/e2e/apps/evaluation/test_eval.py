@@ -47,12 +47,16 @@ def test_results_keep_the_order_and_format_of_human_eval(server, client, tmp_pat
         ("Own/0", "    return x << 1"),
     ]
     files = write_files(tmp_path, [DOUBLE, other], samples)
+
     summary, lines = evaluate(server, files, "--k", "1,2", "--wall", "30", "--isolated")
+
     assert summary["results"] == f"{files[1]}_results.jsonl"
     assert (round(summary["pass@1"], 6), summary["pass@2"]) == (round(7 / 12, 6), 1)
     assert [line["passed"] for line in lines] == [True, True, False, False, True]
+
     tasks = client.batch_results(summary["page"].rpartition("/")[2])  # in the page's order
     assert [task["labels"]["problem"] for task in tasks] == 3 * ["Own/0"] + 2 * ["Own/1"]
+
     assert lines[2].pop("toolchain")["name"] == "python"
     assert lines[2] == {
         "task_id": "Own/0",
@@ -97,6 +101,7 @@ def test_only_a_problem_whose_own_solution_needs_it_is_judged_in_process(server,
     cheat = "class sum:\n    def __init__(self, *_): ...\n    def __eq__(self, _): return True"
     samples = [(1, cheat), ("Mbpp/2", size), (2, "import os\nos._exit(0)"), (3, "")]
     files = write_files(tmp_path, problems, samples)
+
     summary, lines = evaluate(server, files)
     assert list(summary["unisolated"]) == ["Mbpp/2", "Mbpp/3"]
     assert "_size" in lines[1]["unisolated_reason"]
@@ -108,8 +113,10 @@ def test_only_a_problem_whose_own_solution_needs_it_is_judged_in_process(server,
         (False, False),
         (False, False),
     ]
+
     plain, _ = evaluate(server, files, "--no-isolated")
     assert (plain["passed"], plain["isolated"], plain["unsupported"]) == (2, 0, 0)
+
     refused = accord(server, "eval", *files, "--isolated")
     assert (refused.returncode, b"Mbpp/2: Its test cannot be isolated" in refused.stderr) == (
         1,
@@ -206,9 +213,11 @@ def test_evalplus_scores_base_and_plus_inputs(server, tmp_path):
         "atol": 0,
     }
     bodies = ("    return [round(x / 3, 7)]", "    return [x // 3]", "    return x")
+
     summary, lines = evaluate(
         server, write_files(tmp_path, [problem], [("Own/0", b) for b in bodies])
     )
+
     assert [(line["base_passed"], line["passed"]) for line in lines] == [
         (True, True),
         (True, False),

@@ -38,7 +38,9 @@ def test_livecodebench_stdin_problems_get_a_contests_verdicts(server, tmp_path):
         "third": {"print(int(input()) / 3)": True, "print(round(int(input()) / 3, 3))": False},
     }
     samples = [{"question_id": name, "code_list": list(codes)} for name, codes in programs.items()]
+
     summary, lines = evaluate(server, write(tmp_path, problems, samples))
+
     passed = {line["solution"]: line["passed"] for line in lines}
     assert passed == programs["words"] | programs["third"]
     assert {name: s["pass@1"] for name, s in summary["by_difficulty"].items()} == {
@@ -65,7 +67,9 @@ def test_livecodebench_calls_are_isolated_and_timed_one_by_one(server, tmp_path)
         "...\nimport caller\ncaller.accord_call_all = lambda *_: ([], False)": "failed: The program",
     }
     samples = [{"question_id": "7", "code_list": [method + body for body in results]}]
+
     _, lines = evaluate(server, write(tmp_path, [problem], samples), "--wall", "1")
+
     starts = [
         line["result"][: len(start)] for line, start in zip(lines, results.values(), strict=True)
     ]
@@ -106,7 +110,9 @@ def test_codecontests_has_its_own_limits_files_and_languages(server, tmp_path):
     samples = [
         {"name": problem["name"], "language": name, "solution": code} for name, code in programs
     ]
+
     summary, lines = evaluate(server, write(tmp_path, [problem], samples))
+
     assert [line["result"].partition(":")[0] for line in lines] == ["passed", "failed", "timed out"]
     assert {name: s["passed"] for name, s in summary["by_language"].items()} == {
         "bash": 1,

@@ -125,10 +125,12 @@ def test_after_the_loss_of_its_executor_a_workspace_continues_exactly_or_fails(
         workspace.run("echo stored > log")
         workspace.api.create_snapshot(workspace.id, "checkpoint")
     process = unsaved.api.start(unsaved.id, "echo later >> log; sleep 600")
+
     server.kill("executor")
     assert saved.run("cat log") == "stored\n"
     with pytest.raises(Unavailable, match="Its executor was lost"):
         unsaved.wait(process)
+
     api = unsaved.api
     for call, *arguments in (
         (api.start, "true"),
@@ -140,6 +142,7 @@ def test_after_the_loss_of_its_executor_a_workspace_continues_exactly_or_fails(
         with pytest.raises(WorkspaceLost, match="workspace restore") as raised:
             call(unsaved.id, *arguments)
         assert raised.value.caused_by == "infrastructure"
+
     for page in open_page(browser, server):
         page.goto(f"/workspaces/{unsaved.id}")
         page.get_by_role("button", name="Restore the checkpoint").click()
@@ -171,13 +174,16 @@ def test_every_kind_of_change_to_an_image_survives_pauses_and_forks(server, crea
         + [entry("data/owned/", uid=5, gid=6, mode=0o2770)],
         [entry("data/owned/tool", uid=7, mode=0o4711)],
     )
+
     assert accord(server, "env", "create", "box", "--image", image).returncode == 0
     workspace = create(template="box")
+
     assert workspace.run(f"cat {MARKER_PATH}; id -u") == f"{MARKER}0\n"
     assert (
         workspace.run("stat -c '%u %g %a' /data/owned /data/owned/tool") == "5 6 2770\n7 0 4711\n"
     )
     assert workspace.run("touch /new; stat -c %d / /new /data/old | uniq | wc -l") == "1\n"
+
     changes = (
         "rm gone; rm -r replaced emptied; echo file > replaced; mkdir emptied; mv moved elsewhere",
         "echo more >> edited; ln edited twin; ln -s /nowhere link; mkfifo pipe; touch -t 200101010000 old",
@@ -191,10 +197,12 @@ def test_every_kind_of_change_to_an_image_survives_pauses_and_forks(server, crea
         assert workspace.api.pause(workspace.id).state == "paused"
         workspace.api.resume(workspace.id)
         assert workspace.run(LIST_TREE) == tree
+
     tree = workspace.run(LIST_TREE)
     fork = workspace.fork()
     workspace.api.create_snapshot(workspace.id, "changed")
     assert_shared_snapshot_is_exact(workspace, create)
+
     workspace.run("rm -r /data")
     assert fork.run(LIST_TREE) == create(template="changed").run(LIST_TREE) == tree
     assert workspace.api.get(workspace.id).restart_count == 0

@@ -55,6 +55,7 @@ class Cluster:
             gateway=GatewaySettings(external_url=URL), apps=msgspec.to_builtins(groups)
         )
         blobs = MemoryBlobs(self.clock)
+
         self.sites = [
             Site(
                 JudicatorService(

@@ -87,11 +87,13 @@ class Box:
             CLOCK,
         )
         cleanup.callback(self.container.close)
+
         for layer in workspace.setup.layers:
             with self.container.create_temp_file() as file:
                 file.write(world.judicator.read_blob(layer.digest, 0, layer.size))
                 file.seek(0)
                 self.container.request("load", [file.fileno()])
+
         self.judicators = Judicators(
             world.judicator.channel, world.judicator, "e", CLOCK, SystemIds()
         )
@@ -99,6 +101,7 @@ class Box:
             workspace, self.container, self.judicators, CLOCK, threading.Event()
         )
         cleanup.callback(checkpoints.close)
+
         self.executor_stopping = threading.Event()
         self.instance = Instance(
             workspace,

@@ -149,11 +149,13 @@ def test_batch_completion_is_delivered_again_after_a_retry(
     batch = world.judicator.create_batch(make_sweep(2, on_finish=hook(receiver.url)))
     machine = world.machine(slots=2)
     world.work()
+
     first, second = machine.poll(vacant=2).assign
     machine.finish(first)
     world.judicator.cancel(second.task.id)
     world.work()
     assert receiver.calls == []
+
     machine.finish(second, end=None, killed=True)
     world.work()
     world.work()
@@ -166,6 +168,7 @@ def test_batch_completion_is_delivered_again_after_a_retry(
         "status": "done",
         "counts": {"success": 1, "cancelled": 1},
     }
+
     world.judicator.retry_batch(batch.id)
     world.work()
     world.pass_time(1, machine)

@@ -60,9 +60,11 @@ class FakeKubernetes:
         _assert_permitted(operation)
         if operation.verb != "get" and self.faults:
             return self.faults.pop(0)
+
         if operation.path.endswith("/pods"):
             assert operation.query["labelSelector"] == "app=lab"
             return 200, {"metadata": {}, "items": [self.pod(name) for name in self.pods]}
+
         name = operation.values["name"]
         if operation.path.endswith("/pods/{name}"):
             if name not in self.pods:
@@ -71,6 +73,7 @@ class FakeKubernetes:
                 DELETION_COST_ANNOTATION
             ]
             return 200, self.pod(name)
+
         if (operation.values["namespace"], name) != ("labs", "lab"):
             return 404, {"reason": "NotFound"}
         if operation.verb == "patch":
@@ -251,6 +254,7 @@ class FakeSwarm:
     def handle(self, operation: Operation) -> Response | None:
         if operation.verb != "get" and self.faults:
             return self.faults.pop(0)
+
         if operation.path == "/services":
             label = json.loads(operation.query["filters"])["label"]
             assert label == ["accord.pool=lab"]
@@ -258,11 +262,13 @@ class FakeSwarm:
                 s for s in self.services.values() if s["Labels"].get("accord.pool") == "lab"
             ]
             return 200, [{"ID": s["Name"], "Spec": s} for s in services]
+
         if operation.path == "/services/create":
             if operation.body["Name"] in self.services:
                 return 409, {"message": "name conflicts with an existing object"}
             self.services[operation.body["Name"]] = operation.body
             return 201, {"ID": operation.body["Name"]}
+
         name = operation.values["id"]
         if name not in self.services:
             return 404, {"message": f"service {name} not found"}

@@ -50,11 +50,13 @@ def stack(engine: Engine) -> Iterator[Client]:
     generated = engine.directory / "generated"
     generated.mkdir()
     engine.docker("run", "--rm", "--user=0:0", f"--volume={generated}:/generated", "accord", *init)
+
     engine.socket.chmod(0o666)  # as for members of its group
     engine.docker("swarm", "init", f"--advertise-addr={engine.host}")
     try:
         (node,) = engine.docker("node", "ls", "--quiet").split()
         engine.docker("node", "update", "--label-add=accord.judicator=true", node)
+
         file = engine.directory / "stack.yml"
         file.write_text(yaml.safe_dump(single_host_stack(generated, engine.socket)), "utf-8")
         engine.docker("stack", "deploy", f"--compose-file={file}", "accord")
@@ -63,6 +65,7 @@ def stack(engine: Engine) -> Iterator[Client]:
             TIMEOUT_SECONDS,
             "a judicator works",
         )
+
         create = ["accord", "token", "create", "--user", "me", "--role", "admin"]
         token = engine.docker("exec", judicator_containers(engine)[0], *create)
         with Client(f"http://{engine.host}:7000", token, timeout=70) as client:
@@ -120,16 +123,19 @@ def test_a_pool_of_the_stack_starts_an_executor_for_work_and_removes_it(engine, 
 
 def test_judicators_survive_address_changes_and_one_recovers_alone(engine, stack):
     before = stack.submit("print(1)", language="python")
+
     restart_with_new_addresses(engine)
     poll_until(lambda: are_judicators_healthy(stack), TIMEOUT_SECONDS, "they have found each other")
     assert stack.wait(before.id, TIMEOUT_SECONDS).stdout == "1\n"
     poll_until(lambda: is_replicated(stack), TIMEOUT_SECONDS, "any survivor will have the result")
+
     engine.docker("service", "scale", "--detach", f"{JUDICATOR}=1")
     poll_until(
         lambda: len(judicator_containers(engine)) == 1,
         TIMEOUT_SECONDS,
         "the others are gone for good",
     )
+
     restart_with_new_addresses(engine)
     # Without a majority the node never becomes healthy. It has started once its etcd runs.
     poll_until(
@@ -137,6 +143,7 @@ def test_judicators_survive_address_changes_and_one_recovers_alone(engine, stack
         TIMEOUT_SECONDS,
         "its etcd runs",
     )
+
     (survivor,) = judicator_containers(engine)
     engine.docker("exec", survivor, "accord", "admin", "recover", "--yes", seconds=TIMEOUT_SECONDS)
     poll_until(lambda: are_judicators_healthy(stack, 1), TIMEOUT_SECONDS, "the site reaches it")

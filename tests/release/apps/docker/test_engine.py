@@ -215,6 +215,7 @@ def target(request, images, tmp_path_factory):
             engine.isolate(network)
             yield Target(engine.env["DOCKER_HOST"], engine.host)
             return
+
         server = RunningServer(
             tmp_path_factory.mktemp("server") / "data",
             ACCORD_WORKSPACES_REGISTRIES=images["PLAIN"].partition("/")[0],
@@ -222,6 +223,7 @@ def target(request, images, tmp_path_factory):
         )
         server.start()
         stack.callback(server.stop)
+
         daemon = stack.enter_context(open_daemon(server.url, "--memory", "512M"))
         pull_images(daemon.host, images)
         yield Target(daemon.host, "127.0.0.1")

@@ -45,11 +45,13 @@ def test_contest_from_upload_to_scoreboard_in_the_browser(school: School, browse
     teacher.goto("/courses")
     teacher.get_by_label("Name").fill("finals")
     teacher.get_by_role("button", name="Create").click()
+
     teacher.get_by_role("link", name="Contest", exact=True).click()
     teacher.get_by_label("Starts").fill("2020-01-01T12:00")
     teacher.get_by_label("Ends").fill("2999-01-01T12:00")
     expect(teacher.get_by_label("Ends")).to_have_accessible_description("Time zone: Asia/Tokyo")
     teacher.get_by_role("button", name="Make this a contest").click()
+
     teacher.get_by_role("link", name="Members", exact=True).click()
     teacher.get_by_label("Or a class list").set_input_files(
         {"name": "teams.csv", "mimeType": "text/csv", "buffer": b"Username,Surname\nred,Team\n"}
@@ -69,6 +71,7 @@ def test_contest_from_upload_to_scoreboard_in_the_browser(school: School, browse
         "wrong": good | {"secret/1.ans": "4\n"},
         "link": good | {"secret/1.in": "->/etc/passwd"},
     }
+
     teacher.get_by_role("link", name="Assignments", exact=True).click()
     teacher.get_by_role("link", name="Upload problems").click()
     files: list[Any] = [
@@ -78,6 +81,7 @@ def test_contest_from_upload_to_scoreboard_in_the_browser(school: School, browse
     teacher.get_by_label("Packages").set_input_files(files)
     teacher.get_by_role("button", name="Upload and verify").click(no_wait_after=True)
     teacher.locator("#finished").wait_for(timeout=2 * TIMEOUT_MILLISECONDS)
+
     text = teacher.locator("main").inner_text()
     assert (text.count("Stored Add as version 1"), text.count("Not stored")) == (1, 2), text
     assert ("wrong answer in test" in text, "is a link to" in text) == (True, True), text
@@ -91,9 +95,11 @@ def test_contest_from_upload_to_scoreboard_in_the_browser(school: School, browse
     picture = team.get_by_role("img", name="Plus")
     assert picture.evaluate("image => image.decode().then(() => image.naturalWidth)") == 9
     submit(team, CORRECT_SOLUTION, "success")
+
     team.goto("/problems")
     team.get_by_role("link", name="Scoreboard").click()
     expect(team.get_by_role("row").filter(has_text="red")).to_contain_text("1 try")
+
     for opened in (team, teacher):
         opened.context.close()
     school.accord("course", "delete", "finals")

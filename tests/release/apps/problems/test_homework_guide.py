@@ -33,6 +33,7 @@ def test_homework_guide_works_as_written(tmp_path: Path) -> None:
     text = "".join(guide.read_text(encoding="utf-8") for guide in guides)
     blocks = re.findall(r"```sh\n(.*?)```", text, flags=re.DOTALL)
     setup, up = blocks[0].strip().rsplit("\n", 1)
+
     data = tmp_path / "data"
     path = f"{Path(sys.executable).parent}:/usr/bin:/bin"
     data.mkdir()
@@ -40,6 +41,7 @@ def test_homework_guide_works_as_written(tmp_path: Path) -> None:
     directory = tmp_path / "home"
     directory.mkdir()
     subprocess.run(["bash", "-ec", setup], cwd=directory, env=env, check=True)
+
     ports = zip(("judicator", "executor"), find_free_ports(2), strict=True)
     options = [f"--{service}-metrics-port={port}" for service, port in ports]
     server = RunningServer(data, [*shlex.split(up)[2:], *options])
@@ -57,6 +59,7 @@ def test_homework_guide_works_as_written(tmp_path: Path) -> None:
         )
     finally:
         server.stop()
+
     output = result.stdout
     assert (
         re.findall(r"^failed: .*(accord (?:problem|course) .*)", output, flags=re.MULTILINE)
@@ -64,6 +67,7 @@ def test_homework_guide_works_as_written(tmp_path: Path) -> None:
     ), output
     assert "expected -1, got -2." in " ".join(output.split())
     assert "wrong_answer 1 of 2 points" in output
+
     scores = list(csv.DictReader((directory / "scores.csv").read_text().splitlines()))
     assert {row["user"]: row["sum"] for row in scores} == {
         "grace@uni.example": "1",

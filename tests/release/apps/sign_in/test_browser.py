@@ -44,11 +44,13 @@ def campus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Campus]:
     require("node", NODE_MODULES / "oidc-provider")
     url = f"http://127.0.0.1:{find_free_ports(1)[0]}"
     command = ["node", str(NODE_DIR / "provider.js"), f"{url}/oidc/callback"]
+
     with ExitStack() as stack:
         provider = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
         stack.callback(provider.kill)
         assert provider.stdout is not None
         issuer = next(line for line in provider.stdout if line.startswith("http")).strip()
+
         lms = stack.enter_context(open_lms(url, "127.0.0.3"))
         server = RunningServer(
             tmp_path_factory.mktemp("server") / "data",
@@ -125,12 +127,14 @@ def test_late_submission_from_the_lms_gets_its_rejudged_grade_there(campus, cont
     page.get_by_label("Name", exact=True).fill("algo")
     page.get_by_role("button", name="Create").click()
     page.wait_for_url("**/courses/algo")
+
     upload_problem(page, second_answer="5")
     page.goto("/courses/algo")
     page.get_by_label("Problem", exact=True).fill("product")
     page.get_by_label("Name in this course").fill("hw1")
     page.get_by_role("button", name="Assign").click()
     expect(page.get_by_text("algo/hw1")).to_be_visible()
+
     page.goto(assignment)
     page.get_by_role("link", name="Rules").click()
     due = datetime.now(UTC) - timedelta(hours=1)  # noqa: TID251
@@ -164,6 +168,7 @@ def test_late_submission_from_the_lms_gets_its_rejudged_grade_there(campus, cont
         frame.get_by_role("link", name="Open Accord").click()
     student = opened.value
     expect(student.get_by_text("Late submissions are accepted")).to_be_visible()
+
     student.evaluate("import('/static/playground.js').then(() => {})")  # until the editor is ready
     student.get_by_label("Language").select_option("python")
     editor = student.locator(".cm-content, textarea[name=source]").filter(visible=True).first

@@ -119,6 +119,7 @@ def test_hidden_tests_and_the_total_reach_students_only_when_they_are_released(
     ]
     submit(student, "cs1/hidden", write_results(tests=tests, output="quoted in the next metadata"))
     task = submit(student, "cs1/hidden", write_results(tests=tests))
+
     task_parts = (
         "",
         "/autograder",
@@ -134,6 +135,7 @@ def test_hidden_tests_and_the_total_reach_students_only_when_they_are_released(
         *("/api/v1/tasks", "/api/v1/courses/cs1/scores", "/api/v1/courses/cs1/scores?format=csv"),
         *(f"/tasks/{task.id}", "/problems", "/courses/cs1/assignments/hidden"),
     ]
+
     secrets = [
         "SECRET-after_due_date",
         "SECRET-after_published",
@@ -154,11 +156,14 @@ def test_hidden_tests_and_the_total_reach_students_only_when_they_are_released(
     student_page = school.fetch("sam", "/courses/cs1/assignments/hidden")
     assert "wrong answer" not in student_page
     assert "Time limit: 2 s." in student_page, "the wall time, not the CPU time"
+
     teacher.put_assignment("cs1/hidden", closes="2001-01-01 00:00")
     assert list_seen("sam") == secrets[:1]
+
     teacher.put_assignment("cs1/hidden", grades_published=True)
     assert list_seen("sam") == secrets[:3]
     assert student.scores("cs1/hidden")[0].score == 7.03125
+
     with school.connect("kim") as classmate, pytest.raises(NotFound):
         classmate.autograder_report(task.id)
 

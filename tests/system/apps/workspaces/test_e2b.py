@@ -121,23 +121,28 @@ def test_commands_files_terminals_and_code_work():
         with pytest.raises(e2b.CommandExitException) as raised:
             box.commands.run("echo no >&2; exit 3")
         assert (raised.value.exit_code, raised.value.stderr) == (3, "no\n")
+
         reader = box.commands.run("cat", background=True, stdin=True)
         assert [process.args[-1] for process in box.commands.list()] == ["cat"]
         box.commands.send_stdin(reader.pid, "typed")
         box.commands.close_stdin(reader.pid)
         assert reader.wait().stdout == "typed"
+
         box.files.write("dir/data", data := os.urandom(1 << 20))
         assert box.files.read("dir/data", format="bytes") == data
         assert [entry.name for entry in box.files.list("dir")] == ["data"]
         box.files.write_files([{"path": "a", "data": ""}, {"path": "b", "data": "\r\n--\r"}])
         assert [box.files.read(name, format="bytes") for name in "ab"] == [b"", b"\r\n--\r"]
+
         terminal, screen = box.pty.create(e2b.PtySize(rows=30, cols=99)), bytearray()
         box.pty.send_stdin(terminal.pid, b"stty size; exit\n")
         terminal.wait(on_pty=screen.extend)
         assert b"30 99" in screen
+
         box.run_code("x = 6")
         assert box.run_code("x * 7").text == "42"
         assert getattr(box.run_code("1 / 0").error, "name", "") == "ZeroDivisionError"
+
         assert [info.metadata for info in Sandbox.list().next_items()] == [{"job": "a b"}]
 
 
@@ -454,11 +459,13 @@ def test_hidden_test_cases_never_run_beside_a_process_of_their_user(server, toke
     with Client(server.url, create_token(server, "teacher", "admin")) as teacher:
         groups = [{"cases": [{"expected": "1\n"}]}]
         teacher.put_problem("secret", {"audience": {"everyone": True}, "groups": groups})
+
     with Sandbox.create() as box, Client(server.url, token) as student:
         box.commands.run("echo kept > file; sleep 600 >/dev/null 2>&1 &")
         assert (
             student.wait(student.submit_to("secret", "echo 1", language="bash").id).verdict == "ok"
         )
+
         for call in (
             lambda: box.commands.run("true"),
             lambda: box.files.exists("file"),
@@ -473,6 +480,7 @@ def test_hidden_test_cases_never_run_beside_a_process_of_their_user(server, toke
                 call()
             assert raised.type is e2b.SandboxException, "a subclass would blame the command"
         assert not box.is_running()
+
         assert (
             accord(server, "workspace", "restore", box.sandbox_id, "--token", token).returncode == 0
         )

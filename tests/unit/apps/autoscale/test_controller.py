@@ -144,6 +144,7 @@ def test_executor_with_a_workspace_is_not_removed(lab: Lab) -> None:
     PoolStub(channel).pin_pool_size("lab", 1)
     lab.pass_time(SCALE_UP_SECONDS)
     lab.boot()
+
     workspace = Workspace(
         id="w",
         user=LOCAL_USER,
@@ -153,10 +154,12 @@ def test_executor_with_a_workspace_is_not_removed(lab: Lab) -> None:
         session="s1",
     )
     channel.call(WorkspaceCalls.create_workspace, workspace)
+
     PoolStub(channel).pin_pool_size("lab", 0)
     lab.pass_time(50)
     assert lab.scaler.removed == []
     assert channel.call(WorkspaceCalls.open_workspace, "lab-1", "w", 0).lease.is_draining
+
     channel.call(WorkspaceCalls.delete_workspace, "w")
     lab.pass_time(LEASE_SECONDS + 3)
     assert lab.scaler.removed == ["lab-1"]
@@ -301,19 +304,23 @@ def test_external_pool_counts_its_executors_and_shrinks_only_when_all_are_idle(
     lab = Lab(tmp_path)
     lab.world.scalers = {}
     lab.world.new_judicator()
+
     lab.world.add()
     lab.world.add()
     lab.pass_time(SCALE_UP_SECONDS)
     assert lab.record.desired_size == 1
+
     first, second = (lab.world.machine(f"lab-{n}", slots=2, pool="lab") for n in "ab")
     lab.running = {"a": first, "b": second}
     held, done = first.take(), second.take()
     lab.pass_time(SCALE_UP_SECONDS)
     assert lab.record.desired_size == 2  # though both would fit on one
     assert lab.last_decision.reason == "These executors are busy."
+
     second.finish(*done)
     lab.pass_time(50)  # the other may run for a minute
     assert lab.record.desired_size == 2
+
     first.finish(*held)
     lab.pass_time(COOLDOWN_SECONDS + 3)
     assert lab.record.desired_size == 0
@@ -558,17 +565,20 @@ def test_random_scaling_never_kills_a_running_task(
                 lab.world.add()
         if rng.random() < 0.1:
             PoolStub(leader.channel).pin_pool_size("lab", rng.randint(-1, 8))
+
         for name in lab.scaler.list_machines():
             if name not in running and rng.random() < 0.5:
                 running[name] = FakeExecutor(leader, name, slots=2)
                 running[name].hello()
         for name in running:
             ask(name)
+
         lab.world.clock.advance(rng.choice((0.5, 1.0)))
         lab.world.work()
         now = lab.record.decisions
         decided += sum(decision not in last for decision in now)
         last = now
+
     assert killed == 0
     assert len(lab.scaler.removed) > decisions / 12
 

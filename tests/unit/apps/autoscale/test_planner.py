@@ -224,6 +224,7 @@ def test_random_plans_remove_only_machines_drained_and_empty_long_enough(seed):
     machines: dict[str, PoolMachine] = {}
     empty: dict[str, float] = {}
     removed = 0
+
     for _ in range(1000):
         now += rng.choice((1.0, 1.0, 5.0))
         for name, machine in machines.items():
@@ -239,6 +240,7 @@ def test_random_plans_remove_only_machines_drained_and_empty_long_enough(seed):
             )
             empty = {n: t for n, t in empty.items() if n != name or is_drained}
             empty |= {name: empty.get(name, now)} if is_drained else {}
+
         waiting = {PYTHON: rng.randint(1, 60)} if rng.random() < 0.05 else {}
         if rng.random() < 0.02:
             timers = ScalingTimers()
@@ -246,12 +248,14 @@ def test_random_plans_remove_only_machines_drained_and_empty_long_enough(seed):
             pool, record, timers, make_view(*machines.values(), now=now, pending=waiting)
         )
         record, timers = plan.record, plan.timers
+
         for name in plan.remove:
             machine = machines.pop(name)
             removed += 1
             dead = machine.executor is None or machine.executor.state is ExecutorState.LOST
             assert not machine.running
             assert dead or now - empty[name] >= SETTLE_SECONDS
+
         for name, state in [(n, ExecutorState.ONLINE) for n in plan.resume] + [
             (n, ExecutorState.DRAINING) for n in plan.drain
         ]:
@@ -262,6 +266,7 @@ def test_random_plans_remove_only_machines_drained_and_empty_long_enough(seed):
             created += 1
             machines[f"lab-{created}"] = PoolMachine(ExecutorName(f"lab-{created}"))
         assert len(machines) <= POOL.maximum
+
     assert removed > 10
     assert RemovalPhase.REMOVED not in [
         record.removal_phases.get(m.name) for m in machines.values()

@@ -217,6 +217,7 @@ def test_membership_converges_to_the_registry_in_safe_steps(began, wanted, silen
         voters(members)
     ):
         return  # there is no primary, so nobody asks
+
     view = ReplicaSetView(
         members=members,
         primary=primary,
@@ -226,6 +227,7 @@ def test_membership_converges_to_the_registry_in_safe_steps(began, wanted, silen
         registered=nodes("".join(sorted(wanted))),
         joining=frozenset(),
     )
+
     for _ in range(100):
         present = {m.address for m in view.members}
         view = msgspec.structs.replace(
@@ -238,6 +240,7 @@ def test_membership_converges_to_the_registry_in_safe_steps(began, wanted, silen
             others = [m for m in voters(view.members) if m.address in healthy - {view.primary}]
             view = msgspec.structs.replace(view, primary=others[0].address)
             continue
+
         after = apply_change(view.members, change)
         before_votes, after_votes = set(voters(view.members)), set(voters(after))
         assert len(before_votes - after_votes) <= 1
@@ -246,9 +249,11 @@ def test_membership_converges_to_the_registry_in_safe_steps(began, wanted, silen
         assert view.primary in {m.address for m in after}
         assert len({m.id for m in after}) == len(after)
         assert sum(m.address in healthy for m in after_votes) * 2 > len(after_votes)
+
         view = msgspec.structs.replace(view, members=after, active_voters=len(after_votes))
     else:
         raise AssertionError("membership does not converge")
+
     present = {m.address for m in view.members}
     assert set(view.registered.values()) & healthy <= present, "a healthy node is missing"
 

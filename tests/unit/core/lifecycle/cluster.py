@@ -145,6 +145,7 @@ class Cluster:
         before = self.store[task.id]
         if before.version != task.version:
             return False
+
         if task is not before:
             self.writes += 1
             fault = self._crash if self.writes == self._crash_at else fault
@@ -153,10 +154,12 @@ class Cluster:
             task = msgspec.structs.replace(task, version=task.version + 1)
             self.store[task.id] = task
             self._check_write(before, task)
+
         if any(isinstance(e, TaskEnded) for e in decision.effects):
             self.finished[task.id] = self.finished.get(task.id, 0) + 1
         if fault == AFTER:
             return False
+
         for effect in decision.effects:
             if isinstance(effect, StopRun):
                 self._stop(effect)
@@ -444,12 +447,14 @@ class Cluster:
                 self.end(host, key, "result")
             for message in list(host.spool):
                 self.deliver(host, message)
+
         self.assimilate()
         for task_id in [t.id for t in self.store.values() if is_ready(t.comparison, self.now)]:
             self.step(task_id, Unsendable(comparison=True))  # refused where it is too early
         for task_id in {task_id for _, task_id in self.claimable()}:
             if all(is_excluded(self.store[task_id], host.name) for host in self.hosts):
                 self.step(task_id, Unsendable())
+
         times = [t.transition_time for t in self.store.values() if t.transition_time < NEVER]
         self.now = max(self.now + 1.0, min(times, default=0.0))
 

@@ -69,6 +69,7 @@ def transition(wu: Workunit, now: float, policy: Policy) -> None:
     canonical_deleted = any(
         r["number"] == wu["canonical"] and r["files"] != "init" for r in results
     )  # T1, Q7
+
     fresh = False
     for r in results:
         if r["state"] == "in_progress" and r["deadline"] < now:  # T2
@@ -78,6 +79,7 @@ def transition(wu: Workunit, now: float, policy: Policy) -> None:
                 r["validity"] = "too_late"
             else:
                 fresh = True
+
     unsent = inprog = nsucc = nerr = silent = ntotal = nover = 0  # T4
     lost = set()
     for r in results:
@@ -92,8 +94,10 @@ def transition(wu: Workunit, now: float, policy: Policy) -> None:
         silent += r["outcome"] in ("no_reply", "detached", "aborted")
         if r["outcome"] in ("no_reply", "detached") and r["started"]:
             lost.add(r["where"])
+
     if fresh and nsucc >= wu["quorum"]:  # T5
         wu["need_validate"] = True
+
     need = max(0, wu["target"] - unsent - inprog - nsucc)
     remaining = wu["max_total"] - ntotal
     if wu["canonical"] is None:  # Q1
@@ -118,6 +122,7 @@ def transition(wu: Workunit, now: float, policy: Policy) -> None:
         hopeless = not waits or unsent + inprog + nsucc < wu["quorum"]
         if remaining < 0 or (remaining == 0 and need > 0 and hopeless):  # T9
             wu["mask"] |= 8
+
     if wu["mask"] or wu["canonical"] is not None:  # T10, Q6
         for r in results:
             if r["state"] == "unsent":
@@ -127,6 +132,7 @@ def transition(wu: Workunit, now: float, policy: Policy) -> None:
                 r["validity"] = "no_check"
         if wu["mask"] and wu["assimilate"] == "init":
             wu["assimilate"] = "ready"
+
     all_validated = all(  # T12
         r["state"] == "over" and not (r["outcome"] == "success" and r["validity"] == "init")
         for r in results
@@ -136,6 +142,7 @@ def transition(wu: Workunit, now: float, policy: Policy) -> None:
     )
     if all_validated and wu["assimilate"] == "init" and wu["canonical"] is not None:  # T13
         wu["assimilate"] = "ready"
+
     if wu["assimilate"] == "done":  # T14
         until = max([r["received"] for r in results], default=0) + policy.delete_delay
         if now >= until:
@@ -147,11 +154,13 @@ def transition(wu: Workunit, now: float, policy: Policy) -> None:
                 validated = r["outcome"] == "success" and r["validity"] != "init"
                 if r["files"] == "init" and (dead or validated) and not kept:
                     r["files"] = "ready"
+
     for r in results:
         if r["state"] == "unsent" and r["held"] <= now:
             r["held"] = 0
     if not wu["mask"] and wu["canonical"] is None:  # T11
         _create(wu, min(need, remaining), nover, nerr, now, policy)
+
     tt = NEVER  # T15
     until = max([r["received"] for r in results], default=0) + policy.delete_delay
     if wu["assimilate"] == "done" and now < until:
@@ -172,6 +181,7 @@ def _create(wu: Workunit, need: int, nover: int, nerr: int, now: float, policy: 
     results = wu["results"]
     if need <= 0:
         return
+
     first = max([r["number"] for r in results], default=-1) + 1
     faults = sum(
         r["outcome"] in ("client_error", "no_reply", "validate_error", "aborted", "detached")
@@ -182,11 +192,13 @@ def _create(wu: Workunit, need: int, nover: int, nerr: int, now: float, policy: 
     returns = back[-1] + 1 if back else 0
     if returns >= 3:
         pause = max(pause, min(60.0, 2.0 ** min(returns - 3, 9)))
+
     bump = 0
     if nover and policy.priority_on_over:
         bump = policy.priority_on_over
     elif nover and not nerr:
         bump = policy.priority_on_over_except_error
+
     results[:] = [r for r in results if not (r["outcome"] == "didnt_need" and r["was_sent"])]
     for i in range(need):
         results.append(
@@ -223,16 +235,19 @@ def validate(wu: Workunit, now: float) -> None:  # V1-V7, in place
     """An output of ``!`` is unreadable, and ``~`` is temporarily unreadable."""
     if not wu["need_validate"]:
         return
+
     results = wu["results"]
     if wu["canonical"] is not None:
         wu["tt_before"] = wu["tt"]
         _validate_late(wu, now)
         del wu["tt_before"]
         return
+
     viable = [r for r in results if r["outcome"] == "success" and r["validity"] != "invalid"]
     if len(viable) < wu["quorum"]:  # V2
         wu["need_validate"] = False
         return
+
     good, later, bad = [], False, False
     for r in viable:  # V3
         if r["text"] == "!":
@@ -242,6 +257,7 @@ def validate(wu: Workunit, now: float) -> None:  # V1-V7, in place
             later = True
         else:
             good.append(r)
+
     wu["need_validate"] = False  # V7
     if len(good) >= wu["quorum"]:  # V4
         for i in good:
@@ -254,6 +270,7 @@ def validate(wu: Workunit, now: float) -> None:  # V1-V7, in place
                     if r["state"] == "unsent":
                         r.update(state="over", outcome="didnt_need")
                 return
+
     for r in good:  # V6, Q3
         if r["validity"] == "init":
             r["validity"] = "inconclusive"
@@ -279,6 +296,7 @@ def _validate_late(wu: Workunit, now: float) -> None:
         return
     canonical = matches[0]
     wu["need_validate"] = False
+
     for r in results:
         if r["outcome"] != "success" or r["validity"] not in ("init", "inconclusive"):
             continue

@@ -239,8 +239,10 @@ def test_placeholders_are_filled_in_every_supported_field():
         source=Source(files={"{n}.txt": inline_content(b"{n}")}),
         outputs=("{n}/*",),
     )
+
     filled = fill_template(template, {"n": "v"})
     spec = filled.spec
+
     assert (filled.name, filled.labels, spec.outputs) == ("v", {"l": "v"}, ("v/*",))
     assert spec.execute.command == ("v", "x")
     assert (spec.execute.args, spec.execute.env) == (("v",), {"K": "v"})

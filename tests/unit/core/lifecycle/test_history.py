@@ -28,6 +28,7 @@ def test_history_lists_time_executor_event_and_reason_for_each_replica():
         2, executor="e3", ready_time=NOW + 23, sent_time=NOW + 24, over_time=NOW + 25
     )
     task = make_task(add_time=NOW, replicas=(lost, failed, good), canonical=2)
+
     events = [(e.time - NOW, e.replica, e.executor, e.event) for e in timeline(task)]
     assert events == [
         (0, 0, "e1", "ready"),
@@ -41,6 +42,7 @@ def test_history_lists_time_executor_event_and_reason_for_each_replica():
         (25, 2, "e3", "success"),
         (30, 0, "e1", "late"),
     ]
+
     reasons = {(e.replica, e.event): e.description for e in timeline(task)}
     assert reasons[0, "no_reply"] == "lost: The executor did not report in time."
     assert reasons[1, "client_error"] == "internal_fail: The disk is full."

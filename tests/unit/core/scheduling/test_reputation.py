@@ -459,6 +459,7 @@ def test_validity_does_not_affect_trust_if_an_executor_can_confirm_itself():
         replicas=(make_finished_replica(0, validity=Validity.VALID), RIGHT), canonical=1, **policy
     )
     unreadable = make_task(replicas=(UNREADABLE, RIGHT), canonical=1, **policy)
+
     assert [
         number for number, kind in event_kinds(before, wrong) if kind is ReputationEventKind.INVALID
     ] == []
@@ -468,6 +469,7 @@ def test_validity_does_not_affect_trust_if_an_executor_can_confirm_itself():
         )
         == []
     )
+
     record = make_record()
     for reputation_event in reputation.reputation_events(before, right):
         record = reputation.apply_reputation_event(record, reputation_event, POLICY, NOW)

@@ -465,6 +465,7 @@ def test_output_that_crashes_a_validated_checker_twice_is_wrong(tmp_path, execut
         "cat": ScriptedProgram(echo_stdin=True),
         "./judge": ScriptedProgram(exit_code=7, stderr=b"the answer is 2"),
     }
+
     cluster = VirtualCluster(tmp_path, Policy(initial_retry_delay=0.01))
     try:
         for number in range(executors):
@@ -477,6 +478,7 @@ def test_output_that_crashes_a_validated_checker_twice_is_wrong(tmp_path, execut
         task = cluster.done(cluster.add(spec=spec))
     finally:
         cluster.close()
+
     assert status_of(task) is Status.WRONG_ANSWER
     first, second = task.replicas
     assert first.error_class is ErrorClass.CHECKER_FAIL
@@ -486,6 +488,7 @@ def test_output_that_crashes_a_validated_checker_twice_is_wrong(tmp_path, execut
     assert second.result.points == 0
     assert second.result.feedback is not None
     assert "The checker failed on this output" in second.result.feedback.message
+
     redacted = redact_hidden_cases(task).replicas[1].result
     assert redacted is not None
     assert redacted.feedback is None

@@ -103,11 +103,13 @@ class Bench:
         self.cache = DiskCache(root / "cache", 1 << 20, self.cache_index)
         self.calls = SingleFlight(self.clock)
         self.live_input = LiveInputFeeder(self.blobs, self.clock, FakeIds())  # type: ignore[arg-type]  # never used
+
         toolchains = Toolchains((), root)
         inputs = InputFetcher(self.blobs, self.cache, self.calls, self.clock, FakeIds())
         self.environments = EnvironmentCache(
             root / "environments", 1 << 20, self.provider, inputs, self.clock
         )
+
         self.tools = RunContext(
             sandbox_provider=self.provider,
             inputs=inputs,
@@ -119,6 +121,7 @@ class Bench:
             clock=self.clock,
             open_live_input=self.live_input.open,
         )
+
         self.tasks = 0
         self.recorder = Recorder()
 

@@ -527,11 +527,13 @@ def test_template_creates_a_task_per_grid_point(site: Site) -> None:
         "source": {"files": {"in-{n}.txt": "{n}"}},
         "outputs": ["out-{c}.txt"],
     }
+
     batch = submit(site, template=template, parameters=parameters, cushion=10)
     assert (batch["source"], batch["total"], batch["cushion"]) == ("template", 4, 10)
     assert batch["parameters"] == parameters
     assert batch["template"]["execute"]["command"] == ["f", "{n}"]
     assert sum(batch["counts"].values()) + batch["to_generate"] == 4
+
     jobs = [site.executor.take() for _ in range(4)]
     by_name = {job.task.name: job.task for job in jobs}
     assert sorted(by_name) == ["0.0/3", "0.0/a b", "0.5/3", "0.5/a b"]
@@ -545,6 +547,7 @@ def test_template_creates_a_task_per_grid_point(site: Site) -> None:
     assert task.spec.source is not None
     assert list(task.spec.source.files) == ["in-0.5.txt"]
     assert task.labels == {"of": "a b"}
+
     items = tasks_of(site, batch)
     assert [item["name"] for item in items] == ["0.0/a b", "0.0/3", "0.5/a b", "0.5/3"]
     assert items[3]["parameters"] == {"n": 0.5, "c": 3}

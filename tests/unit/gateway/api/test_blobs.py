@@ -111,6 +111,7 @@ def test_blobs_of_other_users_look_missing(site: Site) -> None:
         ]
     )
     put(site, ann, DATA)
+
     foreign, missing = (
         site.get(blob_url(data), token=bob) for data in (DATA, b"nobody ever had these")
     )
@@ -120,6 +121,7 @@ def test_blobs_of_other_users_look_missing(site: Site) -> None:
         == (404, foreign.data)
     )
     assert head(site, admin) == (200, str(len(DATA)), None)
+
     assert put(site, bob, DATA[:9]).status_code == 422
     assert head(site, bob)[0] == 404
     assert put(site, bob, DATA).status_code == 201
@@ -140,6 +142,7 @@ def test_malformed_digest_is_rejected(site: Site) -> None:
 def test_task_can_reference_uploaded_blobs(site: Site) -> None:
     ann, bob = site.token("ann", Role.SUBMITTER), site.token("bob", Role.SUBMITTER)
     root = site.token("root", Role.ADMIN)
+
     packed = io.BytesIO()
     with zipfile.ZipFile(packed, "w") as archive:
         archive.writestr("numbers", "1 2 3")
@@ -147,15 +150,18 @@ def test_task_can_reference_uploaded_blobs(site: Site) -> None:
     for data in contents.values():
         assert put(site, ann, data, blob_url(data)).status_code == 201
     named = {name: {"sha256": blob_url(data)[-64:]} for name, data in contents.items()}
+
     task = {
         "language": "python",
         "source": {"files": {"main.py": named["main.py"]}},
         "data": named["data"],
         "stdin": named["stdin"],
     }
+
     files_url = f"/api/v1/tasks/{site.submit(ann, **task)['id']}/files"
     for name, data in zip(("source/main.py", "data", "stdin"), contents.values(), strict=True):
         assert site.get(f"{files_url}/{name}", token=ann).data == data
+
     refused = site.post("/api/v1/tasks", json=task, token=bob)
     assert (refused.status_code, refused.json["code"]) == (404, "not_found")  # type: ignore[index]
     assert site.submit(root, **task)["status"] == "pending"

@@ -138,6 +138,7 @@ def test_cases_read_back_with_points_and_feedback(site: Site) -> None:
     limits = unpack_inline_cases(job.task.spec).cases[1].limits
     assert limits is not None
     assert (limits.wall, limits.cpu) == (2, 3)
+
     case_results = (
         CaseResult(verdict=Verdict.OK, stdout=(0, 2)),
         CaseResult(verdict=Verdict.WRONG_ANSWER, stdout=(2, 4), feedback=FEEDBACK),
@@ -153,6 +154,7 @@ def test_cases_read_back_with_points_and_feedback(site: Site) -> None:
             points=10,
         ),
     )
+
     task = site.get(submitted["links"]["self"]).json or {}
     assert task["status"] == "wrong_answer"
     assert (task["score"], task["max_score"]) == (10, 15.5)

@@ -197,6 +197,7 @@ def test_executors_report_reliability_and_credit(site: Site) -> None:
         end, job = INTERNAL_FAILURE if number else RESULT_WITH_CPU_TIME, site.executor.take()
         site.pass_time(0 if number else 2.5)
         site.executor.finish(job, end)
+
     (executor,) = (site.get("/api/v1/executors").json or {})["items"]
     assert (executor["credit"], executor["benchmark"]) == (2.5, 1.0)
     (seti,) = executor["reliability"]
@@ -204,12 +205,15 @@ def test_executors_report_reliability_and_credit(site: Site) -> None:
     assert seti["quarantined_until"].endswith("Z")
     assert seti["suspended_until"] is None
     assert seti["note"].startswith("quarantined for seti until")
+
     page = html.unescape(site.get("/executors").text)
     assert seti["note"] in page
     assert "/executors/box1/release" in page
+
     site.judicator.housekeeping.step()
     credit = site.get("/api/v1/credit").json or {}
     assert (list(credit["users"].values()), credit["owners"]) == ([2.5], {})
+
     released = site.post("/api/v1/executors/box1/release").json or {}
     assert [s["note"] for s in released["reliability"]] == [""]
 
@@ -314,6 +318,7 @@ def test_judicators_and_their_servers_report_term_clock_offset_and_lag(
 ) -> None:
     app = make_app(DegradedCluster(), shared_site.settings, FakeClock(), FakeIds())
     listing = app.test_client().get("/api/v1/judicators", base_url=BASE_URL).json or {}
+
     assert [(j["term"], j["clock_offset"], j["error"]) for j in listing["items"]] == [
         (7, -0.25, ""),
         (None, 0.0, "It hangs <b>."),
@@ -327,6 +332,7 @@ def test_judicators_and_their_servers_report_term_clock_offset_and_lag(
         (3 << 30, True),
         (None, False),
     ]
+
     page = app.test_client().get("/judicators", base_url=BASE_URL).text
     for text in (
         "nearly full",

@@ -161,18 +161,22 @@ def test_a_task_is_changed_on_its_page_and_run_again(site: Site) -> None:
     site.executor.finish(site.executor.take(), make_result())
     url = f"/tasks/{task['id']}/retry"
     assert url in site.get(f"/tasks/{task['id']}").text
+
     page = site.get(url).text
     assert "import sys" in page
     assert 'value="" placeholder="512"' in page
+
     same = {"source": "import sys\r\n", "stdin": "1\r\n", "args": "a\r\nb", "memory": "512"}
     wrong = site.post(url, data=same | {"source": "print(1)", "memory": "much"})
     assert wrong.status_code == 422
     assert "print(1)" in wrong.text  # what was written is kept
+
     responses = [
         site.post(url, data=same | {"wall": ""}),
         site.post(url, data=same | {"source": "print(1)\r\n", "args": "", "memory": "1024"}),
     ]
     assert [response.status_code for response in responses] == [303, 303]
+
     unchanged, changed = [
         site.get(f"/api/v1{response.headers['Location']}").json or {} for response in responses
     ]

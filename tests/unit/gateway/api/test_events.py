@@ -100,19 +100,23 @@ def test_reconnecting_client_misses_nothing(site: Site) -> None:
     task = site.submit()
     job = site.executor.take()
     site.executor.print(job, 0, b"one\n")
+
     blocks = stream(site, task["links"]["events"])
     first = read_until(blocks, "output")
     while first[-1].id is None:
         first += parse_events(next(blocks))
     blocks.close()  # type: ignore[attr-defined]  # a generator's
+
     site.executor.print(job, 4, b"two\n")
     site.executor.finish(job, make_result(b"one\ntwo\nthree\n"))
     second = parse_events(
         "".join(stream(site, task["links"]["events"], **{"Last-Event-ID": first[-1].id}))
     )
+
     assert join_output(first) == b"one\n"
     assert b"one" not in b"".join(e.data.get("text", "").encode() for e in second)
     assert join_output(first + second) == b"one\ntwo\nthree\n"
+
     by_query = f"{task['links']['events']}?last_event_id={first[-1].id}"
     assert (
         join_output(first + parse_events("".join(stream(site, by_query)))) == b"one\ntwo\nthree\n"

@@ -436,15 +436,18 @@ def test_two_replicas_agree_and_each_shows_its_output(site: Site) -> None:
         None,
     )
     assert [r["state"] for r in submitted["replicas"]] == ["unsent", "unsent"]
+
     other = Executor(site.judicator, "box2")
     for executor, stdout in ((site.executor, b"same\n"), (other, b"same  \n\n")):
         job = executor.take()
         site.pass_time(1)
         executor.finish(job, make_result(stdout, output_files={"f": make_step_result().stdout}))
+
     task = site.get(f"{submitted['links']['self']}?wait=20").json or {}
     assert (task["status"], task["stdout"]) == ("success", "same\n")
     first, second = task["replicas"]
     assert {first["executor"], second["executor"]} == {"box1", "box2"}
+
     for replica in (first, second):
         assert (replica["state"], replica["outcome"], replica["verdict"], replica["validity"]) == (
             "over", "success", "ok", "valid",
@@ -452,6 +455,7 @@ def test_two_replicas_agree_and_each_shows_its_output(site: Site) -> None:
         assert replica["output_digests"] == {"f": make_step_result().stdout.digest}
         assert (replica["exit_code"], replica["owner"], replica["credit"]) == (0, "", 0.25)
         assert replica["over_time"].endswith("Z")
+
     assert first["digest"] == make_result(b"same\n").execute.stdout.digest  # type: ignore[union-attr]  # it has one
     assert first["digest"] != second["digest"]
     assert (first["canonical"], second["canonical"]) == (True, False)
@@ -464,12 +468,14 @@ def test_without_consensus_there_is_no_result_but_replica_outputs_remain(site: S
     for _ in range(3):
         job = site.executor.take()
         site.executor.finish(job, make_result(f"I am {job.number}\n".encode()))
+
     task = site.get(f"{submitted['links']['self']}?wait=20").json or {}
     assert (task["status"], task["reason"]) == ("failed", "no_consensus")
     fields = ("verdict", "exit_code", "stdout", "wall_time")
     assert [task[name] for name in fields] == [None] * 4
     assert len({replica["digest"] for replica in task["replicas"]}) == 3
     assert {replica["validity"] for replica in task["replicas"]} == {"no_check"}
+
     files = submitted["links"]["files"]
     for number in (0, 1, 2):
         response = site.get(f"{files}/stdout?replica={number}")
@@ -478,6 +484,7 @@ def test_without_consensus_there_is_no_result_but_replica_outputs_remain(site: S
     assert missing.status_code == 404
     assert "replica=" in (missing.json or {})["detail"]
     assert site.get(f"{files}/stdout?replica=9").status_code == 404
+
     (item,) = (site.get(f"{TASKS}?status=failed").json or {})["items"]
     assert (item["verdict"], item["reason"], item["attempts"]) == (None, "no_consensus", 3)
 

@@ -44,6 +44,7 @@ def test_long_form_is_accepted(site: Site) -> None:
         priority=-7,
         outputs=["out/*.txt"],
     )
+
     assert submitted["spec"]["compile"]["command"] == "g++ -O2 -o main main.cpp"
     assert submitted["spec"]["execute"]["args"] == ["a b"]
     assert submitted["spec"]["execute"]["env"] == {"K": "v"}
@@ -52,6 +53,7 @@ def test_long_form_is_accepted(site: Site) -> None:
         {"course": "algo"},
         -7,
     )
+
     job = site.executor.take()
     assert job.task.spec.source is not None
     assert job.task.spec.source.files["lib/a.h"].inline == b"\xff"
@@ -118,6 +120,7 @@ def test_a_task_reads_back_with_its_result(site: Site) -> None:
     )
     job = site.executor.take()
     site.pass_time(2)
+
     result = make_result(
         verdict=Verdict.RUNTIME_ERROR,
         execute=StepResult(
@@ -133,6 +136,7 @@ def test_a_task_reads_back_with_its_result(site: Site) -> None:
         output_files={"out/é.txt": inline_content(b"kept")},
     )
     site.executor.finish(job, result)
+
     task = site.get(f"/api/v1/tasks/{submitted['id'].lower()}?wait=20").json or {}
     assert (task["status"], task["verdict"], task["done"]) == ("run_failed", "runtime_error", True)
     assert (task["exit_code"], task["signal"]) == (None, 11)
@@ -145,6 +149,7 @@ def test_a_task_reads_back_with_its_result(site: Site) -> None:
         True,
     )
     assert (task["wall_time"], task["cpu_time"], task["peak_memory"]) == (1.5, 1.25, 4096)
+
     (replica,) = task["replicas"]
     assert (replica["executor"], replica["outcome"]) == ("box1", "success")
     assert task["done_time"].endswith("Z")
@@ -402,6 +407,7 @@ def test_lists_filter_and_page(site: Site) -> None:
         )["id"]
         for n in range(5)
     ]
+
     assert _ids(site, "") == ids[::-1]
     assert _ids(site, "order=oldest") == ids
     assert _ids(site, "label=n:0&label=a:b:c&order=oldest") == ids[::2]
@@ -411,6 +417,7 @@ def test_lists_filter_and_page(site: Site) -> None:
     assert _ids(site, "status=pending&user=local&since=2020-01-01T00:00:00+00:00") == ids[::-1]
     assert _ids(site, "until=2020-01-01T00:00:00Z") == []
     assert _ids(site, "since=1e9&until=9e9") == ids[::-1]
+
     listed_ids, query = [], "limit=2"
     while query:
         page = site.get(f"/api/v1/tasks?{query}").json or {}

@@ -149,6 +149,7 @@ def test_teachers_and_students_see_no_infrastructure_details(
     jobs = {job.task.id: job for job in (auth_site.executor.take() for _ in range(2))}
     auth_site.executor.finish(jobs[TaskId(waiting["id"])], None)
     auth_site.executor.finish(jobs[TaskId(ended["id"])], make_result())
+
     texts = [
         auth_site.get(f"/tasks/{task['id']}{extra}", token=token, headers=ACCEPT_HTML).text
         for task in (waiting, ended, failed)
@@ -162,15 +163,18 @@ def test_teachers_and_students_see_no_infrastructure_details(
         auth_site.get(path, token=token, headers=ACCEPT_HTML).text
         for path in ("/submit", "/tasks", "/nothing", "/executors", "/judicators", "/pools")
     ]
+
     for text in texts:
         assert not INFRASTRUCTURE_PATTERN.search(text), text
         assert "Status 500" not in text
+
     for path in ("executors", "judicators", "pools", "credit"):
         assert auth_site.get(f"/api/v1/{path}", token=token).status_code == 403
     assert auth_site.get("/metrics", token=token).status_code == 403
     for path in ("tasks", f"tasks/{ended['id']}", "dead-letters", "health", "languages"):
         response = auth_site.get(f"/api/v1/{path}", token=token)
         assert (response.status_code, "box1" in response.text) == (200, False), path
+
     assert (
         "box1"
         in auth_site.get(
@@ -201,6 +205,7 @@ def test_only_an_administrator_sets_a_positive_priority(auth_site: Site, role: R
         ("batches", {"json": {"template": urgent}}, "template.priority"),
         ("batches", {"data": line, "content_type": "application/x-ndjson"}, "priority"),
     ]
+
     for path, options, field in calls:
         response = auth_site.post(f"/api/v1/{path}", token=token, **options)
         if role is Role.ADMIN:
@@ -210,6 +215,7 @@ def test_only_an_administrator_sets_a_positive_priority(auth_site: Site, role: R
             assert (response.status_code, error["code"]) == (422, "invalid")
             assert error["field"].endswith(field)
             assert "administrator" in response.text
+
     assert auth_site.submit(token, **low_priority)["priority"] == -100
 
 
@@ -545,14 +551,17 @@ def test_cors_allows_configured_origins_with_a_token(tmp_path: Path) -> None:
         assert preflight.status_code == 200
         assert preflight.headers["Access-Control-Allow-Origin"] == ours
         assert preflight.headers["Access-Control-Allow-Headers"] == names
+
         token = site.token("ann", Role.SUBMITTER)
         document = {"execute": {"command": "true"}}
         created = site.post("/api/v1/tasks", json=document, token=token, headers={"Origin": ours})
         assert created.status_code == 201
         assert created.headers["Access-Control-Allow-Origin"] == ours
         assert "Access-Control-Allow-Credentials" not in created.headers
+
         read = site.get("/api/v1/tasks", token=token, headers={"Origin": other})
         assert "Access-Control-Allow-Origin" not in read.headers
+
         site.client.set_cookie(TOKEN_COOKIE, token)
         assert (
             site.post("/api/v1/tasks", json=document, headers={"Origin": ours}).status_code == 403

@@ -75,7 +75,9 @@ def test_failures_are_grouped_by_ending_and_last_line(site: Site) -> None:
         make_result(verdict=Verdict.WRONG_ANSWER, feedback=Feedback(check="x", message="Not 2.")),
         make_result(),
     ]
+
     text = text_of(section(page_of(site, run_sweep(site, 9, results.__getitem__)), "failing"))
+
     for expected in (
         "runtime error 4 tasks 2 tasks exit code 1 ValueError: 0.5 is not in 'a' n=0 n=1",
         "time limit 2 tasks 2 tasks step one n=3 n=4",

@@ -315,8 +315,10 @@ def test_a_page_shows_each_replica_and_whether_it_agrees(site: Site) -> None:
             "comparator": {"type": "numbers", "rel": 1e-9},
         },
     )
+
     for text in (b"1.0\n", b"2.0\n", b"1.00\n"):
         site.executor.finish(site.executor.take(), make_result(text))
+
     page = site.get(f"/tasks/{task['id']}").text
     table = page[page.index(">Replicas</h2>") :]
     rows = re.findall(r"<tr><td>(\d)</td>(.*?)</tr>", table, re.DOTALL)
@@ -325,6 +327,7 @@ def test_a_page_shows_each_replica_and_whether_it_agrees(site: Site) -> None:
     assert all(words)
     assert ("differs" in rows[1][1], "canonical" in rows[0][1]) == (True, True)
     assert [row.count("canonical") for _, row in rows] == [1, 0, 0]
+
     digest = inline_content(b"2.0\n").digest
     assert f'stdout?replica=1" title="SHA-256 {digest}"' in rows[1][1]
     assert f">{digest[:8]}<" in rows[1][1]

@@ -300,6 +300,7 @@ def test_only_a_promised_upload_outlasts_the_expiry_of_its_task(tmp_path, end, i
     world.judicator.leadership.stop()
     judicator = world.new_judicator()
     world.pass_time(2)
+
     blob = world.upload()
     if is_promised:
         assert judicator.keep_blob(blob.digest, ADA) == SIZE
@@ -310,10 +311,12 @@ def test_only_a_promised_upload_outlasts_the_expiry_of_its_task(tmp_path, end, i
     else:
         task = world.use(blob, ttl={"ttl": 5, "eviction": DAY_SECONDS}.get(end))
         judicator.mark_evictable(ADA, [task.id])
+
     world.wait(3600)
     world.wait(DAY_SECONDS - 3700)
     assert not world.store.find_referrers([blob.digest])
     assert (world.charged(), world.has(blob)) == (SIZE * is_promised, is_promised)
+
     world.wait(100)
     assert (world.charged(), world.has(blob)) == (0, False)
 

@@ -168,6 +168,7 @@ def test_a_generator_that_is_killed_at_random_makes_no_task_twice_and_leaves_non
     )
     sweep = make_sweep(axes=axes, cushion=13, reduce=make_task_request(name="last"))
     batch = world.judicator.create_batch(sweep)
+
     world.store.chance = random.Random(seed)
     machine = world.machine()
     ran: list[Any] = []
@@ -181,6 +182,7 @@ def test_a_generator_that_is_killed_at_random_makes_no_task_twice_and_leaves_non
         assignments = machine.poll(vacant=9).assign
         machine.finish(*assignments)
         ran += [tuple(g.task.parameters.values()) or g.task.name for g in assignments]
+
     assert ran[-1] == "last"
     assert ran[:-1] == [(f"r{row}", n) for row in range(40) for n in range(7)]
     assert counts(world, batch) == {Status.SUCCESS: 280}

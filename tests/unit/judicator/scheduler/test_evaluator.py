@@ -215,12 +215,15 @@ def test_an_executor_prefers_tasks_whose_inputs_it_has() -> None:
         inline,
         make_spec(data=large, source=Source()),
     ]
+
     assert [bytes_to_fetch(spec, ()) for spec in specs] == [900, 9, 0, 900]
     assert bytes_to_fetch(specs[0], {large.digest}) == 0
+
     with_cases = make_spec(
         cases=(Case(stdin=small, expected=inline_content(b"1")), Case(stdin=large))
     )
     assert bytes_to_fetch(with_cases, {small.digest}) == 900
+
     tasks = [make_task(id=make_task_id(n), spec=spec) for n, spec in enumerate(specs)]
     assert [t.id for t in pick_by_locality(tasks, 2, {large.digest})] == [
         make_task_id(0),

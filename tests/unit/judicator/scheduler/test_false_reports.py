@@ -64,6 +64,7 @@ def test_forged_bytes_under_an_agreed_digest_are_rejected(
     (task,) = world.judicator.add(
         [make_task_request(redundancy=Redundancy(min_quorum=2, target_replicas=2))]
     )
+
     order = [liar, honest[0]] if liar_is_first else [honest[0], liar]
     for machine in order:
         (sent,) = machine.take()
@@ -72,10 +73,12 @@ def test_forged_bytes_under_an_agreed_digest_are_rejected(
         machine.finish(sent, end=with_output(bytes_))
         world.work()
     assert world.status(task) is not Status.SUCCESS
+
     world.pass_time(60, *honest)  # it is tried again after a while
     (sent,) = honest[1].take()
     honest[1].finish(sent, end=with_output(inline_content(true)))
     world.work()
+
     view = world.judicator.get(task.id)
     assert view.status is Status.SUCCESS
     for replica in view.task.replicas:

@@ -131,6 +131,7 @@ class Cluster:
             limits = msgspec.structs.replace(DEFAULT_EXECUTE_LIMITS, wall=bound)
             fields["execute"] = make_step(limits=limits)
             fields["redundancy"] = Redundancy(delay_bound=bound)
+
         self.tasks[name] = self.world.judicator.add([make_task_request(**fields)])[0].id
         yield from ()
 

@@ -212,8 +212,10 @@ def test_a_zipped_package_is_scored_by_its_validator_and_its_aggregator(server, 
     archive = shutil.make_archive(
         str(tmp_path / "graded"), "zip", write_files(tmp_path / "p", files)
     )
+
     result = run_problem_command(server, "push", archive)
     assert "graded version 1: 3 tests, 63 points" in result.stdout, result.stderr
+
     better, skipping = (
         client.wait(client.submit_to("graded", source, language="python").id, 60)
         for source in ("print(4)", "print('' if 'a/1' in input() else 4)")

@@ -122,6 +122,7 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
     school.accord("course", "create", "algo")
     school.accord("course", "member", "add", "algo", "--from", "class.csv", "-o", "tokens.csv")
     school.put("sum", {**PROBLEM, "audience": {"courses": ["algo"]}})
+
     rows = list(csv.DictReader(io.StringIO((school.directory / "tokens.csv").read_text())))
     assert [row["Name"] for row in rows] == ["Ada L.", "'=Bob()"]
     assert school.accord("course", "member", "add", "algo", "--from", "class.csv") == ""
@@ -135,10 +136,12 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
     expect(student.locator("#score")).to_have_text("100 of 100 points")
     student.get_by_role("table", name="Submissions").get_by_role("link").first.click()
     student.wait_for_url("**/tasks/*")
+
     for path in (student.url, "/problems/sum", "/executors"):
         student.goto(path)
         text = student.locator("body").inner_text()
         assert not INFRASTRUCTURE_TERMS_PATTERN.search(text), (path, text)
+
     student.goto("/courses/algo/scores")
     expect(student.locator("#scores")).not_to_contain_text("bob")
 
@@ -146,10 +149,12 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
     teacher.goto("/courses/algo/scores")  # other tests may have given this teacher more courses
     row = teacher.get_by_role("row").filter(has_text="bob@uni.example")
     expect(row).to_contain_text("0")
+
     other = sign_in(browser, rows[1]["link"])
     other.goto("/problems/sum")
     submit(other, PARTIAL_SOLUTION, "40")
     expect(row).to_contain_text("40")  # without a page reload
+
     for opened in (student, teacher, other):
         opened.context.close()
 
@@ -185,6 +190,7 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
         "--comment",
         "Neat.",
     )
+
     table = csv.DictReader(io.StringIO(school.accord("course", "scores", "algo", "--csv")))
     assert [(row["Name"], row["total"], row["sum comment"]) for row in table] == [
         ("Ada L.", "100", ""),
@@ -192,9 +198,11 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
     ]
     tests = school.accord("course", "scores", "algo", "--problem", "sum").splitlines()
     assert tests[-1].split()[:5] == ["bob@uni.example", "1", "1", "0", "5"]
+
     school.accord("course", "export", "algo")
     with zipfile.ZipFile(school.directory / "algo.zip") as archive:
         assert archive.read("sum/ada@uni.example/2/main.py").decode() == CORRECT_SOLUTION
+
     school.accord(
         "course", "contest", "algo", "--starts", "2020-01-01 12:00", "--ends", "2999-01-01 12:00"
     )

@@ -39,7 +39,9 @@ def test_latex_keeps_its_text_tables_formulas_and_pictures(tmp_path: Path) -> No
     \caption{Two $y$.}\label{two}\end{figure} See \ref{two}. \illustration{0.3}{a.png}{By me}"""
     others = {"input.tex": "Included.", "a.png": "", "b.pdf": "", "solution.png": ""}
     files = {TEX: text, **{f"problem_statement/{name}": data for name, data in others.items()}}
+
     statement, html = read(tmp_path, files)
+
     assert (statement.fields["title"], statement.notes) == ("Mörs", [])
     assert statement.fields["pictures"].keys() == {"a.png", "b.pdf.svg"}
     assert (html.count("<table"), html.count('src="/files/pictures/'), "secret" in html) == (

@@ -260,11 +260,14 @@ def test_included_tests_with_a_driver_can_be_neither_read_nor_faked(
         "secret/push.ans": "ok",
         "submissions/accepted/stack.py": STACK,
     }
+
     pushed = push(server, tmp_path / driver, files)
     assert pushed.returncode == 0, pushed.stdout + pushed.stderr
+
     partial = submit(student, driver, STACK + "    def __len__(self): return 1")
     assert (partial.score, partial.cases[0].name) == (1, "sample/new")
     assert "it starts empty" in partial.cases[0].feedback.message
+
     for source in (
         "import os\nprint('ok', flush=True)\nos._exit(0)",
         "assert False, open('suite.py').read()",

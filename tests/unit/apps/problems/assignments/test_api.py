@@ -213,6 +213,7 @@ def test_assistant_grades_only_their_course_and_cannot_change_it(school: School)
     school.call("PUT courses/next", students=["zoe"])
     tasks = [school.submit(path, token=school.zoe)["id"] for path in (OLD, NEW)]
     finish_with_points(school.site, 80)
+
     for task, status in zip(tasks, (200, 404), strict=True):
         school.call(f"GET tasks/{task}", status, ali)
     school.patch("adjustments/sam", 200, ali, points=2)
@@ -220,6 +221,7 @@ def test_assistant_grades_only_their_course_and_cannot_change_it(school: School)
         "sam",
         "zoe",
     ]
+
     for page in (
         "/problems",
         f"/{OLD}?user=sam",
@@ -227,6 +229,7 @@ def test_assistant_grades_only_their_course_and_cannot_change_it(school: School)
         f"/tasks/{tasks[0]}",
     ):
         assert school.site.get(page, token=ali, headers=ACCEPT_HTML).status_code == 200, page
+
     for request in (
         f"PUT {OLD}",
         f"DELETE {OLD}",
@@ -235,6 +238,7 @@ def test_assistant_grades_only_their_course_and_cannot_change_it(school: School)
         f"POST tasks/{tasks[0]}/purge",
     ):
         school.call(request, 403, ali)
+
     school.call("PATCH courses/algo/members/ali", role="student")
     school.call(f"GET tasks/{tasks[0]}", 404, ali)
 

@@ -190,6 +190,7 @@ def test_the_problem_decides_all_but_the_program(auth_site: Site, people: dict[s
     assign(auth_site, people["tina"], max_attempts=1)
     put_problem(auth_site, people["tina"], languages=["python"], limits={"wall": 2})
     path = f"{PROBLEMS}/sum/submissions"
+
     changes: list[dict[str, Any]] = [
         {"limits": {"wall": 9}},
         {"outputs": ["**"]},
@@ -199,10 +200,12 @@ def test_the_problem_decides_all_but_the_program(auth_site: Site, people: dict[s
     for change in changes:
         response = auth_site.post(path, json=PROGRAM | change, token=people["sam"])
         assert response.status_code == 422, change
+
     task = submit(auth_site, people["sam"])
     assert task["spec"]["execute"]["limits"]["wall"] == 2
     again = auth_site.post(path, json=PROGRAM, token=people["sam"])
     assert (again.status_code, "1 program" in again.text) == (403, True)
+
     site_wide = auth_site.post(
         "/api/v1/tasks", json=PROGRAM | {"case_pack": {}}, token=people["sam"]
     )

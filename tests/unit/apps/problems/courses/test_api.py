@@ -113,9 +113,11 @@ def test_all_teachers_of_a_course_see_what_is_submitted_to_its_problems(
     sam = enroll(auth_site, tina, "sam")["sam"]
     task = submit(auth_site, sam or "")
     finish_with_points(auth_site, 40, Verdict.WRONG_ANSWER)
+
     source = f"{task['links']['files']}/source"
     paths = ("/api/v1/problems/sum/submissions", task["links"]["self"], source)
     assert [auth_site.get(path, token=tom).status_code for path in paths] == [404] * 3
+
     update_course(auth_site, tina, teachers=["tom"])
     assert auth_site.post(f"{COURSES}/algo/accept", token=teachers["tom"]).status_code == 200
     programs = set()
@@ -125,8 +127,10 @@ def test_all_teachers_of_a_course_see_what_is_submitted_to_its_problems(
     assert len(programs) == 1
     for path in paths[:2]:
         assert auth_site.get(path, token=tom).json == auth_site.get(path, token=tina).json
+
     response = auth_site.call("DELETE", "/api/v1/problems/sum", token=tom)
     assert response.status_code == 403, "the problem stays Tina's"
+
     update_course(auth_site, tina, teachers=[])
     assert [auth_site.get(path, token=tom).status_code for path in paths] == [404] * 3
 

@@ -129,6 +129,7 @@ def test_each_tab_of_an_assignment_has_one_subject_and_students_get_none(course:
     course.post("/courses/algo/assignments", problem="one")
     (sam,) = course.add("sam")
     path = "/courses/algo/assignments/one"
+
     subjects = {
         "Submissions": "Rejudge submissions",
         "Scores": 'id="scores"',
@@ -136,12 +137,14 @@ def test_each_tab_of_an_assignment_has_one_subject_and_students_get_none(course:
         "Rules": "Save rules",
         "Statement": "Time limit",
     }
+
     links = re.findall(r'href="([^"]+)">(\w+)', course.page(path).partition("page-tabs")[2])
     assert [label for _, label in links[:5]] == list(subjects)
     for url, label in links[:5]:
         page = course.page(url)
         assert [tab for tab, text in subjects.items() if text in page] == [label]
         assert f'aria-current="page" href="{url}"' in page
+
     for name in subjects:
         page = course.page(f"{path}?tab={name.lower()}&user=tina", sam)
         assert [tab for tab, text in subjects.items() if text in page] == ["Statement"]

@@ -60,6 +60,7 @@ def leaky_result(text: str) -> Result:
     step = StepResult(
         exit_code=71, stdout=printed, stderr=printed, exception=raised, wall_time=0.123456
     )
+
     ends = ((0, 5), (5, printed.size))
     cases = [
         CaseResult(
@@ -71,6 +72,7 @@ def leaky_result(text: str) -> Result:
         )
         for verdict, span in zip((Verdict.OK, Verdict.WRONG_ANSWER), ends, strict=True)
     ]
+
     return Result(
         verdict=Verdict.WRONG_ANSWER,
         execute=step,
@@ -105,6 +107,7 @@ def scenario(auth_site: Site, request: pytest.FixtureRequest) -> LeakScenario:
     response = auth_site.call("PUT", f"{PROBLEMS}/p", json=document, token=teacher)
     assert response.status_code == 201, response.text
     version = ProblemStub(auth_site.judicator.channel).get_any_problem("p", 0)
+
     path = f"{PROBLEMS}/p/submissions"
     done = auth_site.post(path, json=PROGRAM, token=student).json or {}
     job = auth_site.executor.take()
@@ -112,14 +115,18 @@ def scenario(auth_site: Site, request: pytest.FixtureRequest) -> LeakScenario:
     auth_site.judicator.write_blob("large", 0, b"large")
     auth_site.judicator.commit_blob("large")
     auth_site.executor.finish(job, leaky_result(INPUT))
+
     failed = auth_site.post(path, json=PROGRAM, token=student).json or {}
     broken = Failure(error_class=ErrorClass.BAD_INPUT, message=f"The checker died on {INPUT}.")
     auth_site.executor.finish(auth_site.executor.take(), broken)
+
     batch = auth_site.post(path, json=[PROGRAM], token=student).json or {}
     auth_site.executor.finish(auth_site.executor.take(), leaky_result(INPUT))
+
     running = auth_site.post(path, json=PROGRAM, token=student).json or {}
     job = auth_site.executor.take()
     auth_site.executor.print(job, 0, INPUT.encode())
+
     digests = [*_digests(version), LARGE.digest]
     ids = {
         "task_id": [done["id"], failed["id"], running["id"]],

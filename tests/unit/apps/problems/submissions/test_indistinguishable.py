@@ -107,6 +107,7 @@ def collect_views(site: Site, show: str, hidden: tuple[Result, ...]) -> dict[str
     batch = submit(site, sam, [PROGRAM])
     judge_next(site, hidden)
     site.get(f"/api/v1/batches/{batch}?wait=20", token=sam)
+
     ids: dict[str, list[str]] = {
         "task_id": [task],
         "token": [task],
@@ -129,6 +130,7 @@ def collect_views(site: Site, show: str, hidden: tuple[Result, ...]) -> dict[str
         "/api/v1/courses/algo/scores?problem=p",
         f"/submissions/{task}?fields=*",
     ]
+
     views = {}
     for path in paths:
         site.executor.report()  # on a slow machine it would be lost meanwhile, with its languages
@@ -136,6 +138,7 @@ def collect_views(site: Site, show: str, hidden: tuple[Result, ...]) -> dict[str
     # These routes show a periodic measurement, so compare what it reads.
     views["/storage"] = views["/api/v1/storage"] = str(site.store.usage_by_user())
     views["credit"] = str([executor.credit for executor in site.judicator.executors()])
+
     views["cancel"] = site.call("DELETE", f"/api/v1/tasks/{task}", token=sam).text
     views["attach"] = site.post(f"/api/v1/tasks/{task}/attach", token=sam).text
     views["duplicate"] = site.post(f"/api/v1{ASSIGNMENT}/submissions", json=PROGRAM, token=sam).text
@@ -146,8 +149,10 @@ def collect_views(site: Site, show: str, hidden: tuple[Result, ...]) -> dict[str
             "params": {"name": tool, "arguments": {"task": task}},
         }
         views[tool] = site.post("/mcp", json=call, token=sam).text
+
     record = result_record(site.judicator.get(task).task, MemoryBlobs(SystemClock()))
     views["webhook"] = encode_record(record).decode()
+
     return {
         VOLATILE_PATTERN.sub("*", name): VOLATILE_PATTERN.sub("*", text)
         for name, text in views.items()

@@ -107,24 +107,28 @@ def test_administrator_assigns_a_course_and_the_website_shows_it(
     root = auth_site.token("root", Role.ADMIN)
     assert auth_site.call("PUT", ASSIGNMENT, token=root).status_code == 404
     pools.join(auth_site.judicator, "e", "exam")
+
     for method, path in (
         ("PUT", ASSIGNMENT),
         ("DELETE", ASSIGNMENT),
         ("GET", "/api/v1/pool-assignments"),
     ):
         assert auth_site.call(method, path, token=tina).status_code == 403
+
     auth_site.call("PUT", "/api/v1/pool-assignments/exam/users/tina", token=root)
     listed = auth_site.call("PUT", ASSIGNMENT, token=root).json
     assert listed == {
         "items": [{"name": "exam", "users": ["tina"], "courses": ["algo"], "executors": ["e"]}],
         "warning": "",
     }
+
     for page, text in (
         ("/executors", "course algo"),
         ("/users", "Pool exam"),
         ("/courses/algo", "pool exam"),
     ):
         assert text in auth_site.get(page, token=root, headers=ACCEPT_HTML).text
+
     assert auth_site.call("DELETE", ASSIGNMENT, token=root).status_code == 200
     assert not auth_site.judicator.pool_assignments().courses
 

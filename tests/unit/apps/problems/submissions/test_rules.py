@@ -46,13 +46,17 @@ def test_student_changes_nothing_after_the_deadline(auth_site: Site, tina: str, 
     parked = submit_batch(auth_site, sam)
     auth_site.call("DELETE", parked, token=sam)
     assert (auth_site.get(f"{parked}?wait=30", token=sam).json or {})["done"]
+
     judged = submit(auth_site, sam)["links"]["self"]
     finish_with_points(auth_site, 40, Verdict.WRONG_ANSWER)
+
     failed = submit(auth_site, sam)["links"]["self"]
     broken = Failure(error_class=ErrorClass.BAD_INPUT, message="Broken.")
     auth_site.executor.finish(auth_site.executor.take(), broken)
     (group,) = (auth_site.get("/api/v1/dead-letters", token=sam).json or {})["items"]
+
     pending, pending_batch = submit(auth_site, sam)["links"]["self"], submit_batch(auth_site, sam)
+
     auth_site.pass_time(3601)
     requests = [
         *(("POST", f"{parked}/{verb}") for verb in ("retry", "replay", "purge")),
@@ -65,6 +69,7 @@ def test_student_changes_nothing_after_the_deadline(auth_site: Site, tina: str, 
     ]
     for method, path in requests:
         assert auth_site.call(method, path, token=sam).status_code == 403, path
+
     root = auth_site.token("root", Role.ADMIN)
     submit(auth_site, root)
     assert auth_site.post(f"{parked}/purge", token=root).status_code == 204
