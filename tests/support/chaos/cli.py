@@ -167,7 +167,10 @@ def chaos(
     _print_summary(report, run_dir, echo)
     if json:
         print((run_dir / "report.json").read_text(encoding="utf-8"), end="")
-    raise Exit(EXIT_FAILURE if report.violations else EXIT_INTERRUPTED if report.interrupted else 0)
+
+    if report.violations:
+        raise Exit(EXIT_FAILURE)
+    raise Exit(EXIT_INTERRUPTED if report.interrupted else 0)
 
 
 def _ensure_servers() -> None:

@@ -53,9 +53,12 @@ def fingerprint_script(script: str) -> Fingerprint:
 )
 def test_edit_changes_what_the_documentation_says(old: str, new: str, changed: str) -> None:
     before, after = fingerprint_script(SCRIPT), fingerprint_script(SCRIPT.replace(old, new))
-    assert changed == (
-        "data" if before.data != after.data else "code" if before.code != after.code else ""
-    )
+    if before.data != after.data:
+        assert changed == "data"
+    elif before.code != after.code:
+        assert changed == "code"
+    else:
+        assert changed == ""
 
 
 def test_order_of_sets_and_identity_of_equal_values_do_not_matter() -> None:

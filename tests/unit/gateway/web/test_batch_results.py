@@ -127,7 +127,8 @@ def test_every_reason_for_a_missing_result_has_its_own_label() -> None:
 def test_many_failures_are_sampled_from_the_whole_batch(site: Site, monkeypatch) -> None:
     monkeypatch.setattr(batch_failures, "MAX_SAMPLED_TASKS", 5)
     rare = make_result(verdict=Verdict.WRONG_ANSWER)
-    batch = run_sweep(site, 16, lambda n: rare if n == 15 else ended("low" if n < 12 else "high"))
+    results = [*12 * [ended("low")], *3 * [ended("high")], rare]
+    batch = run_sweep(site, 16, results.__getitem__)
     text = text_of(section(page_of(site, batch), "failing"))
     assert "a sample of 4 out of 15 tasks 3 tasks exit code 1 low" in text
     assert "1 task exit code 1 high" in text
