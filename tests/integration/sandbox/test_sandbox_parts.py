@@ -132,7 +132,7 @@ def test_requeue_pi_and_unknown_futex_operations_are_refused(machine):
         assert run_filter(program, machine.audit_arch, futex2_call) == ENOSYS
 
 
-def test_filter_checks_syscall_arguments(machine):
+def test_filter_allows_threads_but_no_new_namespaces(machine):
     program, audit = seccomp.build_filter(machine), machine.audit_arch
 
     # What threads are made with.
@@ -140,6 +140,11 @@ def test_filter_checks_syscall_arguments(machine):
     # Each CLONE_NEW* flag creates a namespace.
     for flag in (0x20000, 0x2000000, 0x4000000, 0x8000000, 0x10000000, 0x20000000, 0x40000000):
         assert run_filter(program, audit, machine.numbers["clone"], flag | 17) == EPERM
+    assert run_filter(program, audit, 435) == ENOSYS  # clone3
+
+
+def test_filter_protects_the_limits_of_others_and_the_scheduling_policy(machine):
+    program, audit = seccomp.build_filter(machine), machine.audit_arch
 
     assert run_filter(program, audit, machine.numbers["prlimit64"], 0) == ALLOW
     assert run_filter(program, audit, machine.numbers["prlimit64"], 1) == EPERM
@@ -149,12 +154,20 @@ def test_filter_checks_syscall_arguments(machine):
             run_filter(program, audit, machine.numbers["sched_setscheduler"], 0, scheduler) == EPERM
         )
 
+
+def test_filter_rejects_terminal_injection_leases_and_notifications(machine):
+    program, audit = seccomp.build_filter(machine), machine.audit_arch
+
     assert run_filter(program, audit, machine.numbers["ioctl"], 0, 0x5401) == ALLOW  # TCGETS
     assert run_filter(program, audit, machine.numbers["ioctl"], 0, 0x5412) == EPERM  # TIOCSTI
     for command in (0, 3, 6, 1030, 1031, 1032, 1033):
         assert run_filter(program, audit, machine.numbers["fcntl"], 0, command) == ALLOW
     for command in (fcntl.F_SETLEASE, fcntl.F_NOTIFY):
         assert run_filter(program, audit, machine.numbers["fcntl"], 0, command) == EINVAL
+
+
+def test_filter_allows_only_ordinary_socket_families(machine):
+    program, audit = seccomp.build_filter(machine), machine.audit_arch
 
     for family in (1, 2, 10):
         assert run_filter(program, audit, machine.numbers["socket"], family) == ALLOW
@@ -166,8 +179,6 @@ def test_filter_checks_syscall_arguments(machine):
     assert (
         run_filter(program, audit, machine.numbers["socket"], 16, 3, 0) == ALLOW
     )  # lists interfaces
-
-    assert run_filter(program, audit, 435) == ENOSYS  # clone3
 
 
 def test_page_cache_cannot_be_queried_or_steered(machine):

@@ -103,18 +103,19 @@ def test_parameters_keep_their_order():
 # -- templates -------------------------------------------------------------------------------
 
 
-def test_a_template_is_a_command_a_source_or_a_task(tmp_path, monkeypatch):
+def test_a_template_can_be_a_command(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    (tmp_path / "prog.py").write_text("print(1)")
-    (tmp_path / "task.json").write_text(
-        '{"language": "python", "source": "x", "limits": {"cpu": 1}}'
-    )
 
     assert build_template("echo {n}", TaskOptions()) == {"execute": {"command": "echo {n}"}}
     assert build_template("true", TaskOptions()) == {"execute": {"command": "true"}}
     assert build_template("echo x > out.py", TaskOptions())["execute"] == {
         "command": "echo x > out.py"
     }
+
+
+def test_a_template_can_be_a_source_file(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "prog.py").write_text("print(1)")
 
     assert build_template(
         "prog.py", TaskOptions(args=["{n}"], fields={"limits": {"wall": 2.0}})
@@ -125,6 +126,13 @@ def test_a_template_is_a_command_a_source_or_a_task(tmp_path, monkeypatch):
         "limits": {"wall": 2.0},
     }
     assert build_template("prog.py", TaskOptions(language="bash"))["language"] == "bash"
+
+
+def test_a_template_can_be_a_task_file_whose_limits_options_extend(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "task.json").write_text(
+        '{"language": "python", "source": "x", "limits": {"cpu": 1}}'
+    )
 
     assert build_template("task.json", TaskOptions(fields={"limits": {"wall": 2.0}}))["limits"] == {
         "cpu": 1,

@@ -109,6 +109,11 @@ def write_results(**results: Any) -> str:
     return f"printf %s '{text}' > /autograder/results/results.json"
 
 
+PRINT_METADATA = "cat submission_metadata.json; " + write_results(
+    score=-1, stdout_visibility="visible"
+)
+
+
 def test_hidden_tests_and_the_total_reach_students_only_when_they_are_released(
     school: School, teacher: Client, student: Client
 ) -> None:
@@ -292,16 +297,16 @@ def test_a_run_without_a_result_counts_as_the_last_one_and_can_be_repeated(
     assert teacher.rejudge("cs1/last").total == 2
 
 
-def test_the_metadata_lists_earlier_submissions_and_is_kept_for_a_rejudge(
-    school: School, teacher: Client, student: Client, tmp_path: Path
-) -> None:
+def test_the_metadata_lists_earlier_submissions(teacher: Client, student: Client) -> None:
     teacher.put_assignment("cs1/history", problem="homework", closes="2099-01-01 00:00")
+
     first = submit(student, "cs1/history", write_results(score=12, extra_data={"tokens": 2}))
-    script = "cat submission_metadata.json; " + write_results(score=-1, stdout_visibility="visible")
-    task = submit(student, "cs1/history", script)
+    task = submit(student, "cs1/history", PRINT_METADATA)
     assert (first.score, task.score) == (12, -1)
+
     teacher.put_assignment("cs1/history", max_attempts=5)
-    assert submit(student, "cs1/history", script).id == task.id
+    assert submit(student, "cs1/history", PRINT_METADATA).id == task.id
+
     log = student.autograder_report(task.id)["stdout"]
     metadata, _ = json.JSONDecoder().raw_decode(log, log.index("{"))
     assert metadata["assignment"]["due_date"] == "2099-01-01T00:00:00.000000+00:00"
@@ -309,25 +314,48 @@ def test_the_metadata_lists_earlier_submissions_and_is_kept_for_a_rejudge(
     assert metadata["assignment"]["outline"][0]["weight"] == "10.0"
     (previous,) = metadata["previous_submissions"]
     assert (previous["score"], previous["results"]["extra_data"]) == (12, {"tokens": 2})
+
     with pytest.raises(Forbidden, match="earlier submissions"):
         student.purge(first.id)
 
+
+def test_a_rejudge_gets_the_metadata_of_the_original_run(
+    school: School, teacher: Client, student: Client, tmp_path: Path
+) -> None:
+    teacher.put_assignment("cs1/rejudged", problem="homework", closes="2099-01-01 00:00")
+    submit(student, "cs1/rejudged", write_results(score=12))
+    task = submit(student, "cs1/rejudged", PRINT_METADATA)
+    log = student.autograder_report(task.id)["stdout"]
+    old_version = teacher.problem("homework").version
+
     archive = Path(write_package(tmp_path / "homework", PACKAGE))
     files = {"packages": (archive.name, archive.read_bytes())}
-    assert "as version 2" in school.fetch("tina", "/upload-problem", "POST", files=files)
-    teacher.wait_batch(teacher.rejudge("cs1/history").id)
+    page = school.fetch("tina", "/upload-problem", "POST", files=files)
+    new_version = teacher.problem("homework").version
+    assert new_version > old_version
+    assert f"as version {new_version}" in page
+
+    teacher.wait_batch(teacher.rejudge("cs1/rejudged").id)
     rejudged = next(
-        t for t in teacher.submissions("cs1/history") if t.score == -1 and t.id != task.id
+        t for t in teacher.submissions("cs1/rejudged") if t.score == -1 and t.id != task.id
     )
     assert student.autograder_report(rejudged.id)["stdout"] == log
 
-    broken = {"points": 10, "environment": "autograder-base"}
-    teacher.put_assignment(
-        "cs1/history", version=teacher.put_autograder("homework", broken).version
-    )
-    teacher.activate_problem_version("homework", 2)
-    teacher.wait_batch(teacher.rejudge("cs1/history").id)
-    assert "no result for 1 student" in school.fetch("tina", "/courses/cs1/assignments/history")
+
+def test_a_rejudge_without_a_result_is_shown_to_the_teacher(
+    school: School, teacher: Client, student: Client
+) -> None:
+    teacher.put_assignment("cs1/pinned", problem="homework")
+    assert submit(student, "cs1/pinned", write_results(score=12)).score == 12
+
+    # The other tests share this problem, so only this assignment gets the broken version.
+    working_version = teacher.problem("homework").version
+    broken = teacher.put_autograder("homework", {"points": 10, "environment": "autograder-base"})
+    teacher.put_assignment("cs1/pinned", version=broken.version)
+    teacher.activate_problem_version("homework", working_version)
+
+    teacher.wait_batch(teacher.rejudge("cs1/pinned").id)
+    assert "no result for 1 student" in school.fetch("tina", "/courses/cs1/assignments/pinned")
 
 
 def test_formatted_output_is_rendered_without_scripts(

@@ -400,7 +400,7 @@ def _ids(site: Site, query: str) -> list[str]:
     return [item["id"] for item in (response.json or {})["items"]]
 
 
-def test_lists_filter_and_page(site: Site) -> None:
+def test_lists_are_filtered_and_ordered(site: Site) -> None:
     ids = [
         site.submit(
             execute={"command": "true"}, name=f"run {n}", labels={"n": str(n % 2), "a": "b:c"}
@@ -417,6 +417,10 @@ def test_lists_filter_and_page(site: Site) -> None:
     assert _ids(site, "status=pending&user=local&since=2020-01-01T00:00:00+00:00") == ids[::-1]
     assert _ids(site, "until=2020-01-01T00:00:00Z") == []
     assert _ids(site, "since=1e9&until=9e9") == ids[::-1]
+
+
+def test_pages_of_a_list_have_each_task_once(site: Site) -> None:
+    ids = [site.submit(execute={"command": "true"})["id"] for _ in range(5)]
 
     listed_ids, query = [], "limit=2"
     while query:
