@@ -26,7 +26,8 @@ _STATUS_STYLES = {
     **dict.fromkeys(("compile_error", "runtime_error", "wrong_answer", "format_error"), "yellow"),
     **dict.fromkeys(("time_limit", "memory_limit", "output_limit", "disk_limit"), "yellow"),
     # Red is for Accord's own failures.
-    **dict.fromkeys(("failed", "lost", "client_error", "validate_error", "no_reply"), "red"),
+    **dict.fromkeys(("failed", "lost"), "red"),
+    **dict.fromkeys(("could not run", "could not be compared", "no response"), "red"),
 }
 
 

@@ -509,6 +509,8 @@ class Batch(ApiModel):
     """The number of tasks created so far, by status."""
     display_counts: Mapping[StatusOrVerdict, int] = dataclasses.field(default_factory=dict)
     """The same, with verdicts such as ``time_limit`` in place of ``compile_failed`` and ``run_failed``."""
+    ran_again: int = 0
+    """The number of tasks that ran again after a machine was lost. Not set in lists."""
     to_generate: int = 0
     """The number of tasks that have yet to be generated from the template."""
     open: bool = False

@@ -194,6 +194,7 @@ class TaskFilters(_Filters, total=False):
     """One or more statuses or verdicts, such as ``pending`` or ``time_limit``."""
     batch: str | None
     dead_letter_group: str | None
+    ran_again: bool | None
     order: str | None
     """The order of the list: newest, oldest or slowest."""
 

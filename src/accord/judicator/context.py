@@ -96,3 +96,4 @@ class JudicatorContext:
     def _observe_change(self, before: Task, after: Task, now: float) -> None:
         self._replica_metrics.observe_change(before, after, now)
         self.drop_output.observe_change(before, after, now)
+        self.run_counter.observe_change(before, after, now)

@@ -266,6 +266,9 @@ class QueueStore(Protocol):
         The cost does not depend on the number of other tasks.
         """
 
+    def count_held_by(self, holder: ExecutorName) -> int:
+        """Return how many tasks list ``holder`` in ``TaskIndex.held_by``, without reading other tasks."""
+
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
         """Return at most ``limit`` tasks (0 for all) that list ``holder`` in ``TaskIndex.held_by``.
 

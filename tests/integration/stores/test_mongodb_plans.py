@@ -222,8 +222,9 @@ def test_call_reads_little_more_than_it_returns(populated, name):
         lambda s: s.count_queued(READY),
         lambda s: s.count_queued(READY, task_id(99)),
         lambda s: s.find_drift(BATCH_ID),
+        lambda s: s.count_held_by(ExecutorName("e5")),
     ],
-    ids=["queued", "queued before", "drift"],
+    ids=["queued", "queued before", "drift", "held by"],
 )
 def test_counts_read_only_index_keys(populated, call):
     for plan in populated.explain_commands(partial(call, populated.store)):

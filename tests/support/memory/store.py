@@ -38,6 +38,7 @@ from accord.core.model.ids import (
     TaskId,
     UserName,
 )
+from accord.core.model.reruns import rerun_holder
 from accord.core.model.serialization import encode
 from accord.core.model.task import NEVER, Task, referenced_blobs
 from accord.core.model.user import DiskSpace
@@ -251,6 +252,9 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
     def search(self, query: TaskQuery) -> TaskPage:
         with self._lock:
             ids = self._candidate_ids(query)
+            if query.ran_again:
+                reruns = {task.id for task in self.tasks_held_by(rerun_holder(query.batch))}
+                ids = [task_id for task_id in ids if task_id in reruns]
             matching = [s for s in map(self._summary, ids) if _matches(s, query)]
         if query.slowest_first:
             matching = [s for s in matching if s.status.done and s.wall_time is not None]
@@ -386,6 +390,9 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
         with self._lock:
             keys = [index.purge_key for _, index in self._tasks.by_id.values()]
         return sorted(key for key in keys if key and after < key < before)[:limit]
+
+    def count_held_by(self, holder: ExecutorName) -> int:
+        return len(self.tasks_held_by(holder))
 
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
         with self._lock:

@@ -30,6 +30,7 @@ from accord.core.model.ids import (
 )
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.replica import Outcome, Phase, Replica, ReplicaState, Stage
+from accord.core.model.reruns import rerun_holder
 from accord.core.model.result import Content, Feedback, Result, StepResult, Verdict, inline_content
 from accord.core.model.serialization import encode
 from accord.core.model.spec import CasePackRef, Dependency, Spec, Step
@@ -51,7 +52,12 @@ from accord.ports.store import (
     Writes,
 )
 from accord.stores import paging
-from tests.support.builders import make_problem, make_replica
+from tests.support.builders import (
+    make_finished_replica,
+    make_problem,
+    make_replica,
+    make_sent_replica,
+)
 from tests.support.clock import FakeClock
 from tests.support.concurrency import run_concurrently
 from tests.support.samples import (
@@ -817,6 +823,35 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
         assert task_ids(self.store.tasks_held_by(e2)) == [task_id(2)]
         update_tasks(self.store, [task(3, replicas=(running("e1"),))])
         assert task_ids(self.store.tasks_held_by(e1)) == [task_id(3)]
+
+    def test_tasks_that_ran_again_are_counted_and_listed(self) -> None:
+        lost = make_finished_replica(0, Outcome.NO_REPLY, executor_died=True, over_time=START_TIME)
+        replacement = make_sent_replica(1, ready_time=START_TIME, sent_time=START_TIME)
+        replicas = (lost, replacement)
+        first, second = batch_id(1), batch_id(2)
+        reruns = [
+            task(1, batch=first, replicas=replicas),
+            task(2, batch=first, replicas=replicas),
+            task(3, batch=second, replicas=replicas),
+            task(4, replicas=replicas, user=UserName("bob")),
+            task(5, batch=first, replicas=replicas, retried_by=task_id(6)),
+        ]
+        add_tasks(self.store, [*reruns, task(6, batch=first, replicas=(running("e1"),))])
+        ids = task_ids(reruns)
+
+        def find(**filters: Any) -> list[TaskId]:
+            page = self.store.search(TaskQuery(ran_again=True, oldest_first=True, **filters))
+            return [summary.id for summary in page.items]
+
+        assert self.store.count_held_by(rerun_holder(first)) == 2
+        assert self.store.count_held_by(rerun_holder(batch_id(3))) == 0
+        assert find() == sorted(ids)
+        assert find(batch=first) == ids[:2]
+        assert find(batch=first, cursor=ids[0]) == [ids[1]]
+        assert find(batch=second, status=(Status.RUNNING,)) == [ids[2]]
+        assert find(status=(Status.SUCCESS,)) == []
+        assert find(user=UserName("bob")) == [ids[3]]
+        assert self.store.search(TaskQuery(ran_again=True, batch=first, limit=1)).total == 2
 
     def test_held_by_indexes_dependents_and_tasks_that_must_notify_them(
         self,

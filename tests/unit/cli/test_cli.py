@@ -447,7 +447,7 @@ def test_replicas_are_shown_with_their_outcome():
     assert [tuple(map(str, row))[:6] for row in map(replica_row, task.replicas)] == [
         ("0 *", "a of ada", "success", "", "agrees", "0123456789ab"),
         ("1", "b", "success", "", "differs", ""),
-        ("2", "c", "validate_error", "", "unreadable", ""),
+        ("2", "c", "could not be compared", "", "unreadable", ""),
         ("3", "d", "running", "", "", ""),
         ("4", "", "success", "", "not checked", ""),
     ]

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from accord.cli.progress import ProgressDisplay, ProgressState, batch_progress
+from accord.cli.user.batch import report_reruns
 from accord.client import Batch, Client
 from accord.grader.labels import FOLLOWS_LABEL
 from accord.grader.tasks.builder import ProgramToJudge, TaskBuilder
@@ -93,3 +94,4 @@ class Judge:
                 progress.update(state_of(batch := latest))
         finally:
             progress.finish(state_of(batch))
+        report_reruns(self._client, batch)

@@ -52,9 +52,11 @@ from accord.client import (
     new_idempotency_key,
 )
 from accord.client.batches import flatten_result
+from accord.client.errors import hide_password
 from accord.client.function_calls import FUNCTIONS_LABEL, fetch_call_summaries
 from accord.client.options import BatchFilters
 from accord.core.model.parameter_syntax import parse_parameters
+from accord.core.model.reruns import describe_reruns_with_link
 from accord.core.model.units import format_duration
 from accord.system.clock import SystemClock
 
@@ -198,6 +200,7 @@ def submit(
             batch = wait_with_progress(client, batch.id, quiet)
             if json:
                 print_json(batch.raw)
+            report_reruns(client, batch)
             exit_with_batch_status(client, batch)
 
 
@@ -320,6 +323,18 @@ def wait_with_progress(client: Client, batch_id: str, quiet: bool) -> Batch:
     return client.batch(batch_id)
 
 
+def report_reruns(client: Client, batch: Batch) -> None:
+    """Say on stderr how many tasks ran again after a machine was lost, if any did."""
+    if line := _describe_survival(client, batch):
+        print_error(line)
+
+
+def _describe_survival(client: Client, batch: Batch) -> str | None:
+    if not batch.ran_again:
+        return None
+    return describe_reruns_with_link(batch.ran_again, hide_password(client.url), batch.id)
+
+
 def exit_with_batch_status(client: Client, *batches: Batch) -> None:
     """Exit with 0 if all tasks succeeded. Otherwise report the failed batches and exit with 1."""
     unsuccessful = [batch for batch in batches if not batch.ok]
@@ -355,12 +370,12 @@ def show(
             if number:
                 print()
             causes = [] if wait else describe_failures(client, batch)  # --wait reports them below
-            print_fields([*_batch_fields(batch), *(("failure", cause) for cause in causes)])
+            print_fields([*_batch_fields(client, batch), *(("failure", cause) for cause in causes)])
         if wait:
             exit_with_batch_status(client, *batches)
 
 
-def _batch_fields(batch: Batch) -> list[tuple[str, object]]:
+def _batch_fields(client: Client, batch: Batch) -> list[tuple[str, object]]:
     counts = [f"{number} {status}" for status, number in batch.display_counts.items()]
     counts += [f"{batch.to_generate} not created yet"] if batch.to_generate else []
     return [
@@ -371,6 +386,7 @@ def _batch_fields(batch: Batch) -> list[tuple[str, object]]:
         ("status", batch.status),
         ("explanation", batch.explanation),
         ("tasks", f"{batch.total}{' so far' if batch.open else ''}: {', '.join(counts)}"),
+        ("survived", _describe_survival(client, batch)),
         ("speed", format_rate(batch.rate) if batch.rate else ""),
         ("eta", format_duration(batch.eta) if batch.eta is not None else ""),
         ("reduce task", batch.reduce_task),

@@ -13,7 +13,7 @@ from accord.cli.errors import EXIT_FAILURE, CliError
 from accord.cli.options import Json, Quiet, Token, Url, Wait
 from accord.cli.output import print_json, print_status
 from accord.cli.task_options import RETRY_OPTIONS, TaskOptions, with_task_options
-from accord.cli.user.batch import exit_with_batch_status, wait_with_progress
+from accord.cli.user.batch import exit_with_batch_status, report_reruns, wait_with_progress
 from accord.cli.user.run import exit_code_of, read_file_or_stdin, with_files
 from accord.cli.user.tasks import wait_for_task
 from accord.client import Batch, Client
@@ -103,6 +103,7 @@ def retry(
                 batch = wait_with_progress(client, batch.id, quiet)
             print_status(batch, json=json)
             if wait:
+                report_reruns(client, batch)
                 exit_with_batch_status(client, batch)
             return
 

@@ -42,7 +42,7 @@ from accord.cli.user.run import (
 from accord.client import Case, Client, Replica, Task
 from accord.client.model import StatusOrVerdict
 from accord.client.options import TaskFilters
-from accord.core.model.replica import VALIDITY_LABELS
+from accord.core.model.replica import OUTCOME_LABELS, VALIDITY_LABELS
 from accord.core.model.result import ToolchainInfo
 from accord.core.model.spec import MAX_INLINE_CASES, WEAK_ISOLATION_NOTICES
 from accord.core.model.units import format_seconds, format_size
@@ -319,7 +319,7 @@ def replica_row(replica: Replica) -> tuple[object, ...]:
     return (
         f"{replica.number}{' *' if replica.canonical else ''}",
         executor,
-        replica.outcome or replica.phase or replica.state,
+        OUTCOME_LABELS.get(replica.outcome, replica.outcome) or replica.phase or replica.state,
         replica.verdict or "",
         _validity_label(replica),
         (replica.digest or "")[:_DIGEST_PREFIX_CHARS],

@@ -250,6 +250,8 @@ class BatchView(msgspec.Struct, frozen=True, kw_only=True):
     """The status of the reduce task, if any. Lists of batches leave this unset."""
     dependents: tuple[TaskId, ...] = ()
     """Some of the tasks that depend on the batch. Lists of batches leave this unset."""
+    ran_again: int = 0
+    """The number of tasks that ran again after a machine was lost. Lists of batches leave this unset."""
     explanation: str = ""
     """A short explanation of the status and of what happens next."""
     unschedulable: str = ""

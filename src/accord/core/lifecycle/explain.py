@@ -38,6 +38,7 @@ from accord.core.model.languages import install_hint
 from accord.core.model.limits import format_limit
 from accord.core.model.policy import Policy
 from accord.core.model.replica import (
+    OUTCOME_LABELS,
     ComparisonState,
     Outcome,
     Phase,
@@ -905,7 +906,7 @@ def _last_fault_note(task: Task) -> str:
     if not faulty:
         return ""
     latest = faulty[-1]
-    message = latest.message or _humanize(latest.outcome or Outcome.CLIENT_ERROR)
+    message = latest.message or OUTCOME_LABELS[latest.outcome or Outcome.CLIENT_ERROR]
     return f"Attempt {len(faulty)} failed on {latest.executor}: {message.rstrip('.')}."
 
 
@@ -954,5 +955,5 @@ def _format_signal(number: int) -> str:
         return str(number)
 
 
-def _humanize(value: Outcome | Verdict) -> str:
+def _humanize(value: Verdict) -> str:
     return value.replace("_", " ")

@@ -33,6 +33,7 @@ from accord.core.model.failures import (
 )
 from accord.core.model.ids import BatchId, ExecutorName, ProblemName, TaskId, UserName, id_prefix_at
 from accord.core.model.replica import ComparisonState, Outcome, Phase, Replica, ReplicaState, Stage
+from accord.core.model.reruns import find_survived_loss, rerun_holder
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import DependencyOutcome, ErrorMask, Scalar, Task
 from accord.core.model.user import AUDIT_USER
@@ -133,6 +134,8 @@ class TaskQuery(msgspec.Struct, frozen=True, kw_only=True):
     """Selects tasks added before this time, in seconds since the epoch."""
     dead_letter_group: str | None = None
     """The name of a dead letter group."""
+    ran_again: bool = False
+    """True selects only the tasks that ran again after a machine was lost."""
     search: str = ""
     """A substring of the name or a prefix of the ID, case-insensitive."""
     limit: int = 50
@@ -578,7 +581,7 @@ class TaskIndex(msgspec.Struct, frozen=True, kw_only=True):
     """The executors with a replica or comparison run in progress.
 
     This also holds markers such as ``after:ID``, so that the same index finds the tasks that depend
-    on a task.
+    on a task, and those that ran again after a machine was lost.
     """
     transition_time: float
     assimilate: bool
@@ -651,6 +654,10 @@ def index_of(task: Task) -> TaskIndex:
     summary = summary_with_dead_letter(task)
     held_by |= dependency_holders(task, done=summary.status.done)
 
+    batch = None if task.retried_by else task.batch
+    if len(task.replicas) > 1 and find_survived_loss(task) is not None:
+        held_by |= {rerun_holder(None), rerun_holder(batch)}
+
     return TaskIndex(
         ready=ready_queue_of(task),
         priority=_boosted_priority(task),
@@ -658,7 +665,7 @@ def index_of(task: Task) -> TaskIndex:
         transition_time=task.transition_time,
         assimilate=task.assimilate_state is Stage.READY,
         status=summary.status,
-        batch=None if task.retried_by else task.batch,
+        batch=batch,
         summary=summary,
         points=_indexed_points(task, summary),
         purge_key=_purge_key(task, summary),

@@ -47,6 +47,20 @@ class Outcome(enum.StrEnum):
     """The program ran to a verdict for which the task's retry rules request another attempt."""
 
 
+OUTCOME_LABELS = {
+    "success": "success",
+    "client_error": "could not run",
+    "no_reply": "no response",
+    "couldnt_send": "could not be sent",
+    "didnt_need": "not needed",
+    "validate_error": "could not be compared",
+    "aborted": "stopped",
+    "detached": "lost in a restart",
+    "retried": "retried",
+}
+"""How the CLI and the website show each ``Outcome``, by its value."""
+
+
 class Validity(enum.StrEnum):
     """The outcome of comparing a successful replica's result with those of the other replicas."""
 

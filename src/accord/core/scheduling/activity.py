@@ -16,6 +16,8 @@ from accord.core.model.ids import ExecutorName, TaskId, UserName
 ACTIVITY_WINDOW_SECONDS = 60.0
 COARSE_COUNT_SECONDS = 900
 """Runs that ended over an hour ago are counted in intervals of this length, newer ones by the minute."""
+_SAME_LOSS_SECONDS = 60.0
+"""Runs that were lost within this time are shown as one event."""
 _MAX_TIME_BUCKETS = 800
 """The maximum number of time buckets for all executors together."""
 
@@ -75,10 +77,29 @@ class RunCount(msgspec.Struct, frozen=True, kw_only=True):
     count: int
 
 
+class Reruns(msgspec.Struct, frozen=True, kw_only=True):
+    """The number of finished tasks that ran again after a machine was lost at ``lost_at``."""
+
+    lost_at: float
+    count: int
+
+
+def merge_last_reruns(events: Iterable[Reruns | None], now: float) -> Reruns | None:
+    """Return the sum of the events that belong to the last loss, or None if there was none for a day."""
+    recent = [event for event in events if event and now - event.lost_at <= 86400]
+    if not recent:
+        return None
+
+    lost_at = max(event.lost_at for event in recent)
+    count = sum(event.count for event in recent if lost_at - event.lost_at <= _SAME_LOSS_SECONDS)
+    return Reruns(lost_at=lost_at, count=count)
+
+
 class RunHistory(msgspec.Struct, frozen=True, kw_only=True):
     """The stored run counts of the last day."""
 
     counts: tuple[RunCount, ...] = ()
+    last_reruns: Reruns | None = None
 
 
 def compact_counts(counts: Iterable[RunCount], now: float) -> tuple[RunCount, ...]:
@@ -107,6 +128,7 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     """The run counts of the last day, in no particular order. Counts of the same interval and
     outcome add up.
     """
+    last_reruns: Reruns | None = None
 
 
 def aggregate_runs(runs: Sequence[RunInterval], now: float) -> tuple[RunAggregate, ...]:

@@ -137,6 +137,9 @@ class TasksQuery(ListFilters):
     dead_letter_group: str | None = Field(
         default=None, description="Only dead letters of that group."
     )
+    ran_again: bool = Field(
+        default=False, description="If true, only tasks that ran again after a machine was lost."
+    )
     order: Literal["newest", "oldest", "slowest"] = Field(
         default="newest",
         description="'slowest' sorts by wall time. It needs a batch, and returns only one page.",
@@ -386,6 +389,7 @@ def to_task_query_in_batch(
         status=_parse_statuses(query.status),
         labels=parse_labels(query.label),
         dead_letter_group=query.dead_letter_group or None,
+        ran_again=query.ran_again,
         since=parse_timestamp(query.since, "since"),
         until=parse_timestamp(query.until, "until"),
         search=query.search,

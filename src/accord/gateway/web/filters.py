@@ -13,7 +13,8 @@ from accord.core.grading.cases import format_points as points
 from accord.core.lifecycle.status import FAILING_VERDICTS
 from accord.core.model.ids import index_and_attempt
 from accord.core.model.parameters import format_value
-from accord.core.model.replica import VALIDITY_LABELS
+from accord.core.model.replica import OUTCOME_LABELS, VALIDITY_LABELS
+from accord.core.model.reruns import describe_reruns
 from accord.core.model.units import (
     format_age,
     format_duration,
@@ -196,6 +197,8 @@ FILTERS: Mapping[str, Callable[..., Any]] = {
     "time_element": time_element,
     "percent_of": percent_of,
     "agreement": describe_agreement,
+    "describe_outcome": OUTCOME_LABELS.get,
+    "describe_reruns": describe_reruns,
     "describe_sandbox": lambda level: _SANDBOX_BY_ISOLATION_LEVEL.get(level, level),
     "describe_comparator": describe_comparator,
     "quorum": describe_quorum,

@@ -15,12 +15,14 @@ from weakref import WeakSet
 import msgspec
 
 from accord.client import AccordClientError, Batch, Client, Task, Unavailable, Unreachable
+from accord.client.errors import hide_password
 from accord.client.model import UNFINISHED_STATUSES
 from accord.client.transport import Transport, check_schedulable
 from accord.client.waiting import ExplainingClient
 from accord.core.model.failures import exponential_delay
 from accord.core.model.health import USER_PROBLEM_CODES
 from accord.core.model.ids import is_digest
+from accord.core.model.reruns import describe_reruns_with_link
 from accord.core.model.spec import LANDLOCK_SCORE_WARNING
 from accord.core.model.user import MAX_EVICTABLE_IDS
 from accord.grader.errors import NoVerdict
@@ -293,6 +295,11 @@ class TaskRunner:
                 self._cancel(Client.cancel_batch, batch_id)
             raise
         batch = self._wait(batch, self.client.batch, Client.cancel_batch)
+        if batch.ran_again:
+            server_url = hide_password(self.client.url)
+            self._warn(
+                f"{name}: {describe_reruns_with_link(batch.ran_again, server_url, batch.id)}"
+            )
         lines = {line["index"]: line for line in self.client.batch_results(batch.id)}
         if batch.counts.get("cancelled"):
             raise NoVerdict(f"Someone has cancelled a task of the batch {batch.id}.")

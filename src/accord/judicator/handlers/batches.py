@@ -40,6 +40,7 @@ from accord.core.model.ids import (
     parse_task_id,
 )
 from accord.core.model.parameters import check_axes, grid_size
+from accord.core.model.reruns import rerun_holder
 from accord.core.model.result import ToolchainInfo
 from accord.core.model.serialization import encode, finite_or_zero
 from accord.core.model.task import NewTask, Task
@@ -303,7 +304,11 @@ class BatchHandler(BatchCalls):
                 dependency_holder(batch.id), MAX_LISTED_DEPENDENTS
             )
             view = _replace(view, dependents=tuple(task.id for task in dependents))
-        view = _replace(view, unschedulable=self._schedulability.explain_batch(batch))
+        view = _replace(
+            view,
+            unschedulable=self._schedulability.explain_batch(batch),
+            ran_again=self._store.count_held_by(rerun_holder(batch.id)),
+        )
         return self._add_explanation(view)
 
     def _add_explanation(self, view: BatchView) -> BatchView:

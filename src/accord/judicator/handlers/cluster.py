@@ -16,7 +16,7 @@ import msgspec
 from accord import __version__
 from accord.core.model.errors import AccordError, NoResponse, NotFound, Unavailable
 from accord.core.model.health import HealthProblem
-from accord.core.scheduling.activity import Activity
+from accord.core.scheduling.activity import Activity, merge_last_reruns
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.health import PROBE_TIMEOUT_SECONDS, FailingJobs, HealthChecker
 from accord.judicator.loop.leadership import Leadership
@@ -149,12 +149,17 @@ class ClusterHandler(ClusterCalls):
     def activity(self, cluster_wide: bool) -> Activity:  # noqa: FBT001  # the port's signature
         now = self._store.now()
         self._recent_runs.prune_ended(self._store, now)
+        unsaved = self._run_counter.unsaved_history(now)
         local = msgspec.structs.replace(
-            self._recent_runs.activity(now), history=self._run_counter.unsaved_counts()
+            self._recent_runs.activity(now), history=unsaved.counts, last_reruns=unsaved.last_reruns
         )
         if not cluster_wide:
             return local
-        activities = [local, Activity(now=now, history=self._run_counter.stored_counts())]
+        stored = self._run_counter.stored_history()
+        activities = [
+            local,
+            Activity(now=now, history=stored.counts, last_reruns=stored.last_reruns),
+        ]
         if self._call_peer is not None:
             peers = [m for m in self._known_members()[0] if m.name != self._local_member.name]
             activities += filter(
@@ -165,6 +170,7 @@ class ClusterHandler(ClusterCalls):
             runs=tuple(run for activity in activities for run in activity.runs),
             aggregates=tuple(sum_ for activity in activities for sum_ in activity.aggregates),
             history=tuple(count for activity in activities for count in activity.history),
+            last_reruns=merge_last_reruns((activity.last_reruns for activity in activities), now),
         )
 
     def _fetch_activity(self, member: RegisteredJudicator) -> Activity | None:

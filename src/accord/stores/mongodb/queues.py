@@ -106,6 +106,12 @@ class MongoQueueStore(QueueStore):
         )
         return [d["purge_key"] for d in self._database.read(lambda: query.run(self._database))]
 
+    def count_held_by(self, holder: ExecutorName) -> int:
+        tasks = self._database["tasks"]
+        return self._database.read(
+            lambda: tasks.count_documents({"held_by": holder}, hint="held_by")
+        )
+
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
         return sorted(
             held_query(holder, limit).read_tasks(self._database), key=lambda task: task.id

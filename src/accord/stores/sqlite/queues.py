@@ -116,6 +116,10 @@ class SqliteQueueStore(QueueStore):
     def purge_keys(self, after: str, before: str, limit: int) -> list[str]:
         return [key for (key,) in self._readers.fetch_all(PURGE_KEYS_SQL, after, before, limit)]
 
+    def count_held_by(self, holder: ExecutorName) -> int:
+        query = "SELECT count(*) FROM assignments WHERE executor = ?"
+        return int(self._readers.fetch_all(query, holder)[0][0])
+
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
         return read_tasks(self._readers.fetch_all(HELD_TASKS_SQL, holder, limit or -1))
 

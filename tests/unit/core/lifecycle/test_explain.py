@@ -450,4 +450,4 @@ def test_unknown_executor_does_not_break_the_explanation() -> None:
             make_replica(1),
         )
     )
-    assert "Attempt 1 failed on x: no reply." in explanation(task)
+    assert "Attempt 1 failed on x: no response." in explanation(task)

@@ -7,6 +7,7 @@ from werkzeug.wrappers import Response
 
 from accord.core.lifecycle.status import TaskQuery
 from accord.core.model.errors import Invalid
+from accord.core.scheduling.activity import RunCategory
 from accord.gateway.api.responses import SummaryOut
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.fairness import render_cooperatively
@@ -35,6 +36,7 @@ def show_home() -> str | Response:
     search = services.judicator.search
     latest = search(TaskQuery(user=user, status=DONE_STATUSES, limit=_RECENT_TASK_COUNT)).items
 
+    day = build_history_chart(overview.activity, PERIODS["day"])
     return render_cooperatively(
         "home.html",
         overview=overview,
@@ -42,6 +44,7 @@ def show_home() -> str | Response:
         period=period,
         periods=_PERIOD_NAMES,
         chart=build_slot_chart(overview, caller.user, admin=caller.admin),
+        fault_count=day.totals[RunCategory.FAULT],
         history=period in PERIODS and build_history_chart(overview.activity, PERIODS[period]),
         latest=[SummaryOut.from_sources(summary) for summary in latest],
         backlog=services.backlog("").for_user(user),

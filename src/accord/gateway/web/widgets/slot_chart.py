@@ -80,7 +80,6 @@ class SlotChart(msgspec.Struct, frozen=True, kw_only=True):
     """Total slots of the executors that accept work."""
     running: int
     ended: int
-    faults: int
 
 
 def build_slot_chart(overview: ClusterOverview, user: str, *, admin: bool) -> SlotChart:
@@ -106,7 +105,6 @@ def build_slot_chart(overview: ClusterOverview, user: str, *, admin: bool) -> Sl
         slots=sum(entry.info.slots for entry in overview.executors if accepts_work(entry)),
         running=counts.pop(RunCategory.RUNNING, 0),
         ended=counts.total(),
-        faults=counts[RunCategory.FAULT],
     )
 
 
