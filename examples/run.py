@@ -9,6 +9,7 @@ import datetime
 import io
 import json
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -26,6 +27,7 @@ from typer import Argument, Exit, Option, Typer
 
 from accord.apps.problems.authoring.packages.package import read_package
 from accord.apps.problems.authoring.services import push_package
+from accord.boot.data_dir import DataLayout
 from accord.boot.signals import ShutdownSignalHandler
 from accord.boot.uwsgi import is_port_free
 from accord.cli.admin.launcher import Launcher, find_free_ports, temporary_server
@@ -39,6 +41,7 @@ from accord.cli.user.run import format_score
 from accord.cli.user.tasks import format_agreement
 from accord.client import Batch, Client, Task, spec
 from accord.core.model.languages import PRESETS, install_hint
+from accord.core.model.reruns import describe_reruns
 from accord.core.model.units import format_seconds
 from accord.sandbox.launch.backends import LANDLOCK, UNSAFE
 from accord.sandbox.linux import ISOLATION_LEVEL_BY_BACKEND
@@ -134,7 +137,7 @@ class BatchExample(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 
 class ExpectedLines(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The lines that a client must print."""
+    """The lines that an example must print."""
 
     lines: tuple[str, ...]
 
@@ -149,6 +152,23 @@ class ClientExample(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     network: bool = False
     """True if its tasks use the network."""
     expect: ExpectedLines
+
+
+class CrashBatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A batch whose executor is killed as soon as its first task is done."""
+
+    template: ExampleProgram
+    parameters: dict[str, dict[str, list[float | int | str]]]
+
+
+class CrashExample(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """An ``example.toml`` of a batch that must survive the death of its executor."""
+
+    title: str
+    harmless: bool = False
+    crash: CrashBatch
+    expect: ExpectedLines
+    """The line that each task prints."""
 
 
 class ExpectedSubmissions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -184,7 +204,9 @@ class EvaluationExample(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     expect: ExpectedSamples
 
 
-AnyExample = TaskExample | BatchExample | ClientExample | ProblemExample | EvaluationExample
+AnyExample = (
+    TaskExample | BatchExample | ClientExample | CrashExample | ProblemExample | EvaluationExample
+)
 
 
 def load_examples(directory: Path) -> dict[str, AnyExample]:
@@ -203,6 +225,7 @@ def _load_example(path: Path) -> AnyExample:
         kinds: dict[str, type[AnyExample]] = {
             "batch": BatchExample,
             "client": ClientExample,
+            "crash": CrashExample,
             "problem": ProblemExample,
             "samples": EvaluationExample,
         }
@@ -224,6 +247,7 @@ def zip_files(directory: Path, names: Sequence[str]) -> bytes:
 EXAMPLE_TIMEOUT_SECONDS = 120.0
 """Includes the time in the queue."""
 BATCH_TIMEOUT_SECONDS = 600.0
+_CRASH_POLL_SECONDS = 0.1
 SKIP_EXIT_CODE = 77
 """A client script exits with this code, after printing the reason, if it cannot run here."""
 _NETWORK_SETTINGS: Mapping[str, Mapping[str, Any]] = {
@@ -258,6 +282,8 @@ class Server(msgspec.Struct, frozen=True):
     token: str
     backend: str
     """Its sandbox backend."""
+    layout: DataLayout | None = None
+    """Its data directory, if this process owns it. Only then may an example kill its executor."""
 
 
 def examples(
@@ -305,7 +331,7 @@ def examples(
             server.register()
             if backend == LANDLOCK:
                 print_progress(server.layout.read_isolation_warning())
-            target = Server(server.url, os.environ.get("ACCORD_TOKEN", ""), backend)
+            target = Server(server.url, os.environ.get("ACCORD_TOKEN", ""), backend, server.layout)
             exit_code = _run_all(target, folder, loaded, stop_requested)
             if not stop_requested.is_set():
                 _keep_serving(server, stop_requested)
@@ -398,6 +424,8 @@ def _list_languages(example: AnyExample) -> set[str]:
         languages = [example.language]
     elif isinstance(example, BatchExample):
         languages = [example.batch.template.language, example.batch.reduce.language]
+    elif isinstance(example, CrashExample):
+        languages = [example.crash.template.language]
     else:  # the validators, samples and scripts of the other examples
         languages = ["python"]
     return {language for language in languages if language}
@@ -416,8 +444,15 @@ def _skip_example(name: str, reason: str) -> ExampleResult:
 
 
 def _submission_order(loaded: Mapping[str, AnyExample]) -> list[str]:
-    """Order single tasks before batches, which would delay them. Client scripts run last, alone."""
-    kinds = (TaskExample, ProblemExample, EvaluationExample, BatchExample, ClientExample)
+    """Order single tasks before batches, which would delay them. Clients and crashes run last, alone."""
+    kinds = (
+        TaskExample,
+        ProblemExample,
+        EvaluationExample,
+        BatchExample,
+        ClientExample,
+        CrashExample,
+    )
     return sorted(loaded, key=lambda name: (kinds.index(type(loaded[name])), name))
 
 
@@ -433,6 +468,8 @@ def start_example(
         )
     if isinstance(example, ClientExample):
         return lambda: run_client_example(server, example, directory)
+    if isinstance(example, CrashExample):
+        return lambda: run_crash_example(server, client, example, directory)
     if isinstance(example, ProblemExample):
         return lambda: run_problem_example(client, example, directory)
     if isinstance(example, EvaluationExample):
@@ -492,6 +529,56 @@ def evaluate_batch(client: Client, example: BatchExample, batch: Batch) -> Examp
         first_line=line,
         page=f"/batches/{batch.id}",
     )
+
+
+def run_crash_example(
+    server: Server, client: Client, example: CrashExample, directory: Path
+) -> ExampleResult:
+    """Kill the server's executor during a batch, and check the result of every task."""
+    if server.layout is None:
+        return _skip_example(directory.name, "It kills only an executor that make run has started.")
+    # The data directory is also that of accord up, so the user's own tasks may be running.
+    if next(client.list(status=["compiling", "running"], limit=1), None):
+        return _skip_example(
+            directory.name, "It would interrupt your own tasks, which are running."
+        )
+
+    template = spec(**example.crash.template.submit_arguments(directory))
+    batch = client.create_batch(
+        name=directory.name, template=template, parameters=example.crash.parameters
+    )
+
+    # Once the first task is done, the executor is certainly at work on the others.
+    clock = SystemClock()
+    deadline = clock.monotonic() + EXAMPLE_TIMEOUT_SECONDS
+    while not batch.done and clock.monotonic() < deadline:
+        if batch.finished_count and batch.counts.get("running"):
+            _kill_executor(server.layout)
+            break
+        batch = client.batch(batch.id, _CRASH_POLL_SECONDS)
+
+    batch = client.wait_batch(batch.id, EXAMPLE_TIMEOUT_SECONDS)
+    lines = tuple(str(row.get("stdout")).strip() for row in client.batch_results(batch.id))
+    right_count = sum(
+        line == expected for line, expected in zip(lines, example.expect.lines, strict=False)
+    )
+    return ExampleResult(
+        name=directory.name,
+        as_expected=batch.ok and lines == example.expect.lines and batch.ran_again > 0,
+        expectation=f"a batch in which some tasks run again, and that prints {list(example.expect.lines)}",
+        status=batch.status,
+        verdict=f"{right_count} of {batch.total} results are right",
+        seconds=_seconds_between(batch.created, batch.done_time),
+        first_line=describe_reruns(batch.ran_again),
+        page=f"/batches/{batch.id}",
+    )
+
+
+def _kill_executor(layout: DataLayout) -> None:
+    """Kill the executor without warning, as a power cut would. Boot then starts it again."""
+    if executor := layout.pid_file("executor").read_if_alive():
+        print_progress("Killing the executor on purpose, in the middle of a batch")
+        os.kill(executor.pid, signal.SIGKILL)
 
 
 def run_problem_example(client: Client, example: ProblemExample, directory: Path) -> ExampleResult:

@@ -181,6 +181,7 @@ def check_make_run(output: str, isolation: str) -> None:
         assert lines[-1] == "These examples ran without a sandbox."
     else:
         assert attacks == ["✓", "✓"]
+        assert re.search(r"^✓ +survives_crash .* ran again after", output, re.MULTILINE)
         assert "For the website at http://127.0.0.1:" in output
 
 
