@@ -39,13 +39,13 @@ def submit(page: Page, source: str, **fields: str) -> None:
     page.get_by_label("Language").select_option("python")
     page.get_by_label("Source").fill(source)
     page.locator("details").evaluate_all("all => all.forEach(one => one.open = true)")
-    for label, value in fields.items():
-        page.get_by_label(label, exact=False).fill(value)
+    for name, value in fields.items():
+        page.locator(f"#{name}").fill(value)
     page.get_by_role("button", name="Run", exact=True).click()
 
 
 def test_a_program_is_submitted_and_its_result_is_seen(page: Page) -> None:
-    submit(page, "print('got', input(), 6 * 7)\n", stdin="some input", Name="typed in")
+    submit(page, "print('got', input(), 6 * 7)\n", stdin="some input", name="typed in")
     page.locator("#verdict").wait_for()
     expect(page.locator("#status")).to_have_text("Success")
     expect(page.get_by_label("Output (stdout)")).to_have_text("got some input 42")
