@@ -121,7 +121,7 @@ SCRIPTS = {
         "alive",
     ),
     "nor the shell that does": (
-        "docker run -dit --name box $PLAIN sh -l > id; docker exec box sh -c 'kill -9 -1'; "
+        "docker run -dit --name box $PLAIN sh -l > id; docker exec box sh -c 'kill -9 -1 2> /dev/null'; "
         "docker exec box sh -c 'sleep 1; echo alive'",
         "alive",
     ),

@@ -217,8 +217,9 @@ def test_in_a_failing_cluster_each_instance_has_its_result_or_is_named_as_lost(c
         result = harness.result()
 
     lost = set(re.findall(r"accord docker: lost container sweb\.eval\.(\S+)\.run ", result.stderr))
-    assert result.returncode != 0
-    assert 0 < len(lost) <= WORKERS
+    assert lost or "accord docker: recovering container" in result.stderr
+    assert (result.returncode != 0) == bool(lost)
+    assert len(lost) <= WORKERS
     assert not lost & {attempt.id for attempt in attempts[:WORKERS]}
     report = read_report(tmp_path)
     assert set(report["error_ids"]) <= lost

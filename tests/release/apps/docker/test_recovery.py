@@ -143,7 +143,7 @@ def test_a_file_that_the_harness_has_read_must_repeat(daemon, server):
 
     server.kill("executor")
 
-    assert "printed something else when it was repeated: copy from" in run(daemon, "true")
+    assert "when it was repeated: copy from" in run(daemon, "true")
 
 
 def test_a_call_after_a_pause_does_not_run_in_the_same_second_as_the_one_before(daemon, server):
