@@ -1,4 +1,4 @@
-"""Accord compiles and runs programs on many machines, and can prove that a result is right.
+"""Accord runs untrusted code in sandboxes, and tells a program's failure from a machine's.
 
 Example::
 
