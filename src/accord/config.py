@@ -561,7 +561,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum limits that tasks can request."""
     policy: Policy = DEFAULT_POLICY
     trust: TrustPolicy = TrustPolicy()
-    """Executor reputation: quotas, quarantine and spot checks."""
+    """Executor reputation: daily limits, quarantine and spot checks."""
     audits: AuditPolicy = AuditPolicy()
     """Audits of executors that returned wrong results."""
     apps: Mapping[str, Mapping[str, Any]] = {}

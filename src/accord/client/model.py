@@ -782,9 +782,9 @@ class Reputation(TypedDict):
     turnaround: float
     """Mean seconds from sending a replica to receiving its result."""
     quota: int
-    """Replicas that it may start today."""
+    """The daily limit: how many replicas it may start today."""
     sent_today: int
-    """Replicas sent to it today. They count toward the quota."""
+    """Replicas sent to it today. They count toward the daily limit."""
     failures: int
     """Infrastructure failures in a row."""
     quarantined_until: Timestamp | None

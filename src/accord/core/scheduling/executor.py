@@ -354,7 +354,7 @@ def _restriction_note(record: Reliability, policy: TrustPolicy, slots: int, now:
             (record.day + 1) * DAY_SECONDS - reputation.day_offset(record.executor), now
         )
         return (
-            f"has reached its quota of {daily_limit} tasks of {class_} a day; the "
+            f"has reached its limit of {daily_limit} tasks of {class_} a day; the "
             f"next day begins at {until}"
         )
     return ""

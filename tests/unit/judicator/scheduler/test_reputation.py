@@ -145,4 +145,4 @@ def test_what_was_sent_counts_against_the_days_quota(
     assert len(machine.poll(vacant=2).assign) == 1
     (record,) = world.executor().reputations
     assert (record.quota, record.sent_today) == (1, 1)
-    assert record.note.startswith("has reached its quota of 1 tasks of any a day; ")
+    assert record.note.startswith("has reached its limit of 1 tasks of any a day; ")

@@ -178,7 +178,7 @@ def test_daily_quota_blocks_assignments_until_the_next_day(world: JudicatorHarne
     world.add(name="b")
     assert poll_names(machine, 2) == ["a"]
     assert poll_names(machine, 1) == []
-    assert "has reached its quota of 1 tasks of any a day" in world.executor().reputations[0].note
+    assert "has reached its limit of 1 tasks of any a day" in world.executor().reputations[0].note
     world.pass_time(1)
     world.clock.advance(86400)
     machine.report()
