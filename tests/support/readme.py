@@ -25,7 +25,7 @@ class Block:
     """Lines that the README shows, and that the commands must print."""
 
 
-def _parse_block(language: str, text: str) -> Block:
+def parse_block(language: str, text: str) -> Block:
     if language == "python":
         results = re.findall(r"print\(.*  # (.+)", text)
         return Block(f"python -c {shlex.quote(text)}\n", tuple(results))
@@ -36,8 +36,12 @@ def _parse_block(language: str, text: str) -> Block:
     return Block(text)
 
 
-BLOCKS = [_parse_block(*match) for match in _CODE_BLOCK.findall(_TEXT + _TOUR)]
-JOBS = [b for b in BLOCKS if not b.script.startswith(("make ", "accord up", "accord cluster"))]
+BLOCKS = [parse_block(*match) for match in _CODE_BLOCK.findall(_TEXT + _TOUR)]
+COMPOSE_REQUEST = 'curl -H "Authorization: Bearer TOKEN"'
+VOLUNTEER_JOIN = "ACCORD_NODE_JOIN="
+_NEED_OWN_SETUP = ("make ", "accord up", "accord cluster", COMPOSE_REQUEST, VOLUNTEER_JOIN)
+"""How the blocks begin that have tests of their own, which get them from ``find_block``."""
+JOBS = [block for block in BLOCKS if not block.script.startswith(_NEED_OWN_SETUP)]
 """The blocks that a reader runs beside one server."""
 INLINE_COMMANDS = re.findall(
     r"`((?:accord|make|pip|python3?|curl|git|docker) [^`]+)`", _CODE_BLOCK.sub("", _TEXT)
