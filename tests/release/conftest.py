@@ -20,6 +20,7 @@ _GROUPS = {
     "apps/autoscale/test_swarm.py": "engine",
     "apps/docker/test_harnesses.py": "clusters",
     "cluster/test_cluster.py": "clusters",
+    "cluster/test_designs.py": "clusters",
     "cluster/test_joining.py": "clusters",
     "cluster/test_newest_mongodb.py": "clusters",
     "kubernetes/test_chart.py": "clusters",

@@ -91,6 +91,13 @@ def test_every_file_that_the_architecture_names_exists():
         assert (ROOT / "src" / "accord" / path).exists() or (ROOT / path).exists(), path
 
 
+def test_every_file_that_the_designs_name_exists():
+    text = (ROOT / "docs" / "explanation" / "designs.md").read_text(encoding="utf-8")
+    paths = re.findall(r"`(\w+/[\w/]+\.\w+)`", text)
+    assert paths
+    assert [path for path in paths if not (ROOT / "src" / "accord" / path).exists()] == []
+
+
 def test_every_status_is_in_the_diagram_and_final_ones_end_there():
     diagram_text = diagram_after("The status that users see")
     for status in Status:
