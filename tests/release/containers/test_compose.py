@@ -17,6 +17,7 @@ from accord.client.workspaces import WorkspaceClient
 from tests.e2e.apps.workspaces.test_workspaces import Workspace
 from tests.release.docker_engine import SCALERS, Engine
 from tests.support.images import build_image, entry
+from tests.support.readme import COMPOSE_REQUEST, find_block
 from tests.support.waiting import poll_until
 
 pytestmark = pytest.mark.timeout(2400)  # the first waits for the image
@@ -105,9 +106,14 @@ def online_executors(client: Client) -> list[str]:
 
 
 @pytest.mark.parametrize("port", [5000, 5001])
-def test_printed_command_runs_a_program(engine, welcome, port):
-    command = find_printed(r"curl -H .*", welcome).replace(":5000/", f":{port}/")
-    assert run_on_host(engine, command) == "42\n"
+def test_printed_command_is_that_of_the_readme_and_runs_a_program(engine, welcome, port):
+    block = find_block(COMPOSE_REQUEST)
+    token = find_printed(r"ACCORD_TOKEN=(\S+)", welcome)
+    command = find_printed(r"curl -H .*", welcome)
+    assert command == block.script.strip().replace("TOKEN", token)
+
+    output = run_on_host(engine, command.replace(":5000/", f":{port}/"))
+    assert output.splitlines() == [*block.output]
 
 
 @pytest.mark.parametrize("port", [5000, 5001])

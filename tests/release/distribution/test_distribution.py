@@ -131,6 +131,7 @@ def test_every_command_of_the_readme_is_run_by_a_test():
         DOCTOR_COMMAND,
         "accord docker -- COMMAND",  # run by tests/release/apps/docker
         "accord up",  # run by the server fixture
+        "accord up --join",  # run by tests/release/cluster/test_readme_cluster.py
     }
 
 
