@@ -31,6 +31,7 @@ from tests.support.fake_registry import run_fake_registry
 from tests.support.images import busybox_layer, make_tar
 
 from accord import config
+from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.cli.admin.launcher import find_free_ports
 from accord.cli.admin.local_cluster import LocalCluster
 from accord.client import Client
@@ -61,6 +62,7 @@ registries = ["docker.io={registry}"]
 memory_share = {memory_share}
 user_share = 1.0
 memory_overcommit = 100
+checkpoint_seconds = {checkpoint_seconds}
 """
 
 Amounts = Mapping[str, float]
@@ -234,6 +236,12 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--judicators", type=int, default=1)
     parser.add_argument("--executors", type=int, default=3)
     parser.add_argument("--pause", type=float, default=10.0, help="the mean, in seconds")
+    parser.add_argument(
+        "--checkpoint-seconds",
+        type=float,
+        default=WorkspaceSettings().checkpoint_seconds,
+        help="60 is a control without early checkpoints",
+    )
     parser.add_argument("--pretend", action="store_true", help="run no containers")
     options = parser.parse_args()
     if options.pretend and options.client == "docker":
@@ -254,7 +262,9 @@ def main() -> None:
         os.environ["XDG_STATE_HOME"] = name
         registry.publish("rollout", make_tar(busybox_layer()))
         settings = SETTINGS.format(
-            registry=registry.address, memory_share=0 if options.pretend else 0.8
+            registry=registry.address,
+            memory_share=0 if options.pretend else 0.8,
+            checkpoint_seconds=options.checkpoint_seconds,
         )
         (directory / "settings.toml").write_text(settings)
 
