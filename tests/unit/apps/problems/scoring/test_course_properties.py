@@ -115,6 +115,13 @@ class Model:
     def count_outdated(self, student: str) -> int:
         return sum(map(self.is_outdated, self.list_counting(student)))
 
+    def list_marks(self, student: str) -> list[str]:
+        """Return the words before a score in the gradebook, except for ``late``."""
+        marks = ["outdated"] if self.count_outdated(student) else []
+        if void_count := sum(s.is_void for s in self.list_submissions(student)):
+            marks.append(f"{void_count} void" if self.list_counting(student) else "void")
+        return marks
+
     def has_solved(self, student: str) -> bool:
         return any(s.shares[self.choose_version(s)] == 1 for s in self.list_counting(student))
 
@@ -381,7 +388,8 @@ class CourseMachine(RuleBasedStateMachine):
                 total = Grade(grade.points, grade.max_points + OTHER_ASSIGNMENT_POINTS)
                 assert parse_grade(row["total"], row["max total"]) == total
                 assert parse_grade(item["score"], item["max_score"]) == total
-                cell = f"{'outdated ' if outdated else ''}{self.format_cell(grade)}"
+                marks = ", ".join(self.model.list_marks(student))
+                cell = f"{marks} {self.format_cell(grade)}".lstrip()
                 assert re.search(f"{student} (late,? )?{cell} {total}", page)
 
     def check_scoreboard(self) -> None:
