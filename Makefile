@@ -56,7 +56,7 @@ CONCURRENTLY := $(MAKE) --no-print-directory --silent --jobs 4 IS_CONCURRENT=yes
 ifndef IS_CONCURRENT
 .NOTPARALLEL:
 endif
-.PHONY: help setup installed runtime setup-dev bwrap programs run test-unit test test-gate test-release coverage soak chaos lint format website editor docs dist bench deps-system debian-packages clean
+.PHONY: help setup installed runtime setup-dev bwrap programs run test-unit test-core test test-gate test-release coverage soak chaos lint format website editor docs dist bench deps-system debian-packages clean
 
 help: ## List the targets
 	@echo 'make TARGET, where TARGET is one of'
@@ -115,7 +115,10 @@ run: installed ## Start a server on this machine and run the examples on it
 test-unit: $(GROUP)unit ## Run the tests that start no process, server or sandbox
 	$(PYTEST) tests/unit
 
-test: lint bwrap ## Run lint, the unit tests, the suites of the default store and sandbox, and the README's jobs
+test-core: $(DEV) bwrap ## Run the suites of the default store and sandbox, and the README's jobs
+	$(PYTEST) $(CORE_TESTS)
+
+test: lint bwrap ## Run lint, and the tests of test-unit and test-core
 	$(PYTEST) tests/unit $(CORE_TESTS)
 
 test-gate: $(DEV) $(VENV)/.clients programs $(EDITOR) ## Run the other integration and e2e tests, third-party clients and one cluster

@@ -1,6 +1,6 @@
 """The README's quick start works without a compiler, for an ordinary user and in a default container.
 
-tests/release/platforms has the other rows of ``MACHINES``, and runs ``make test`` there too.
+tests/release/platforms has the other rows of ``MACHINES``, and runs tests on them too.
 """
 
 import pytest

@@ -1,4 +1,8 @@
-"""The README's commands work on a machine without a compiler, with each Python and each restriction."""
+"""The README's commands work on a machine without a compiler, with each Python and each restriction.
+
+All of ``make test`` runs only with Debian's Python and no restriction. A restriction can affect only
+``make test-core``, because no other test starts a process.
+"""
 
 import re
 import shutil
@@ -17,20 +21,13 @@ from tests.system.bare_machine import (
     open_bare_machine,
 )
 
-DEBIAN_SUITES = {"3.11": "bookworm", "3.13": "trixie"}
-"""By the version of their Python. Other versions come from conda-forge."""
-ENGINE_ROWS = ("default-container", "gvisor")
-"""These rows imitate the engines in which ``test_engines.py`` runs ``make test``."""
-
-
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("version", ["3.11", "3.12", "3.14"])  # the next test has 3.13
-def test_make_run_and_make_test_pass_with_each_python(version):
-    prefix = None if version in DEBIAN_SUITES else install_python(version)
-    with open_bare_machine(DEBIAN_SUITES.get(version, "trixie"), prefix) as machine:
-        assert machine.run("python3 --version").startswith(f"Python {version}.")
-        check_quick_start(machine, "debian")  # what it leaves in the clone must not fail a test
-        machine.run("make test", **describe_expected_skips("bwrap"))
+CORE_TEST_ROWS = (
+    "container-with-advised-options",
+    "container-without-capabilities",
+    "no-user-namespaces",
+    "ubuntu-24.04",  # which also has Python 3.12
+)
+"""The restricted rows, except those that imitate an engine of ``test_engines.py``."""
 
 
 @pytest.fixture(scope="module")
@@ -39,17 +36,40 @@ def trixie():
         yield machine
 
 
+@pytest.mark.timeout(3600)
+def test_both_commands_work_on_the_bare_machine(trixie):
+    assert trixie.run("python3 --version").startswith("Python 3.13.")
+    check_quick_start(trixie, "debian")  # what it leaves in the clone must not fail a test
+    check_make_test(trixie.run("make test", **describe_expected_skips("bwrap")), "bwrap")
+
+
+@pytest.mark.timeout(1200)
+def test_the_quick_start_works_with_the_oldest_python():
+    """The merge gate runs the tests with that version."""
+    with open_bare_machine("bookworm") as machine:
+        assert machine.run("python3 --version").startswith("Python 3.11.")
+        check_quick_start(machine, "debian")
+
+
+@pytest.mark.timeout(3600)
+def test_the_quick_start_and_the_tests_work_with_the_newest_python():
+    with open_bare_machine("trixie", install_python("3.14")) as machine:
+        assert machine.run("python3 --version").startswith("Python 3.14.")
+        check_quick_start(machine, "debian")
+        machine.run("make test-unit test-core", **describe_expected_skips("bwrap"))
+
+
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("row", [row for row in MACHINES if row not in GATE_ROWS])
 def test_the_quick_start_works_on_the_other_machines(trixie, row):
     check_quick_start(trixie, row)
 
 
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("row", [row for row in MACHINES if row not in ENGINE_ROWS])
-def test_make_test_passes_on_each_machine(trixie, row):
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("row", CORE_TEST_ROWS)
+def test_the_core_tests_pass_on_each_restricted_machine(trixie, row):
     isolation = MACHINES[row].isolation
-    output = trixie.run("make test", row, **describe_expected_skips(isolation))
+    output = trixie.run("make test-core", row, **describe_expected_skips(isolation))
     check_make_test(output, isolation)
 
 

@@ -98,5 +98,6 @@ def test_limits_hold_and_no_process_is_left_under_gvisor(gvisor):
     ]
 
 
-def test_make_test_passes_under_gvisor(gvisor):
-    check_make_test(gvisor.run_in_gvisor("make test", **describe_expected_skips("none")), "none")
+def test_the_core_tests_pass_under_gvisor(gvisor):
+    output = gvisor.run_in_gvisor("make test-core", **describe_expected_skips("none"))
+    check_make_test(output, "none")
