@@ -10,17 +10,13 @@ from typing import Any, TypeVar
 from accord.core.lifecycle.batch import SUBMISSION_IDLE_TIMEOUT_SECONDS, Batch
 from accord.core.lifecycle.status import (
     OPEN_STATUSES,
-    TaskSummary,
 )
-from accord.core.lifecycle.status_keys import status_key_of, status_of_key
-from accord.core.model.errors import Corrupt
+from accord.core.lifecycle.status_keys import status_of_key
 from accord.core.model.ids import BatchId, TaskId
-from accord.core.model.serialization import Decoder
 from accord.ports.clock import Clock
 from accord.ports.store import TaskScore
 
 T = TypeVar("T")
-_read_summary = Decoder(TaskSummary)
 
 ReplicaSelector = tuple[TaskId, int | None]
 """A task ID and a replica number; None selects all of the task's replicas."""
@@ -139,11 +135,3 @@ def read_task_score(columns: Iterable[Any]) -> TaskScore:
     score = TaskScore._make(columns)
     status = status_of_key(score.status)
     return score if status == score.status else score._replace(status=status.value)
-
-
-def migrate_status(status: str, summary: bytes) -> str:
-    """Return the status key for a task that version 0.5 indexed by its status."""
-    try:
-        return status_key_of(_read_summary(summary))
-    except Corrupt:  # one damaged task must not prevent the upgrade
-        return status

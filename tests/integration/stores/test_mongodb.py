@@ -223,14 +223,14 @@ def test_a_database_that_needs_a_newer_accord_is_refused(stores, replica_set):
 
 @pytest.mark.parametrize(
     "versions",
-    [{"version": 5, "min_version": 5}, {"version": 8, "min_version": 9}],
+    [{"version": 9, "min_version": 9}, {"version": 9, "min_version": 10}],
     ids=["older", "interrupted migration"],
 )
 def test_too_old_database_is_refused_and_left_untouched(replica_set, versions):
     database = replica_set.client["old"]
     document = {"_id": "schema", **versions}
     database["schema"].insert_one(document)
-    with pytest.raises(Corrupt, match=r"run Accord 0\.5 on this data"):
+    with pytest.raises(Corrupt, match=r"run Accord 0\.6 on this data"):
         MongoStore(replica_set.client, SystemClock(), database="old")
     with pytest.raises(Corrupt, match="too old"):
         RestoreMarker(replica_set.client, "old").acquire()
@@ -250,32 +250,19 @@ def test_judicators_that_start_together_make_one_schema(replica_set):
     replica_set.client.drop_database("new")
 
 
-def test_a_database_of_version_0_5_is_migrated(replica_set, monkeypatch):
+def test_a_database_of_version_0_6_is_migrated_and_closed_to_that_version(replica_set):
     client, clock = replica_set.client, FakeClock()
     database = Database(client, "previous")
-    tasks = [judged(1, Verdict.RUNTIME_ERROR), *(judged(n, Verdict.TIME_LIMIT) for n in (2, 3))]
+    with closing(MongoStore(client, clock, "previous", clock.now)) as store:
+        commit(store, added_batches=[batch()], added=[judged(1, Verdict.TIME_LIMIT)])
+    database["schema"].replace_one({"_id": "schema"}, {"version": 10, "min_version": 10})
 
-    with (
-        monkeypatch.context() as patch,
-        closing(MongoStore(client, clock, "previous", clock.now)) as store,
-    ):
-        patch.setattr(
-            "accord.stores.mongodb.tasks.status_key_of", lambda summary: summary.status.value
-        )
-        commit(store, added_batches=[batch()], added=tasks)
-    database["schema"].replace_one({"_id": "schema"}, {"version": 9, "min_version": 9})
-
-    monkeypatch.setattr(schema, "_MIGRATION_CHUNK_TASKS", 2)
     run_concurrently([partial(schema.migrate_schema, database)] * 3)
 
     with closing(MongoStore(client, clock, "previous", clock.now)) as store:
-        assert store.search(TaskQuery(status=("time_limit",))).total == 2
-        _, counters = store.batches([batch_id(1)])[batch_id(1)]
-        assert counters.by_display_status == {"runtime_error": 1, "time_limit": 2}
-        commit(store, purged=[stored.id for stored in tasks])
-        assert store.counts() == {}
-
-    assert "expires_at" in database["batches"].index_information()
+        assert store.search(TaskQuery(status=("time_limit",))).total == 1
+    with pytest.raises(Corrupt, match="a newer Accord wrote it"):
+        schema.migrate_schema(database, {10: schema.MIGRATIONS[10]})
     client.drop_database("previous")
 
 

@@ -15,7 +15,6 @@ from accord.core.lifecycle.batch import BatchCounters
 from accord.core.lifecycle.status import Status, TaskQuery, index_of
 from accord.core.model.errors import AccordError, Corrupt, NotDone, Unavailable
 from accord.core.model.ids import ExecutorName, TaskId, index_and_attempt
-from accord.core.model.result import Verdict
 from accord.core.model.serialization import encode
 from accord.ports.store import Chunk
 from accord.stores.directory import Ballast
@@ -32,7 +31,6 @@ from tests.support.samples import (
     START_TIME,
     batch,
     batch_id,
-    judged,
     running,
     succeeded,
     task,
@@ -564,22 +562,22 @@ def test_unopenable_file_raises_unavailable(path):
         SqliteStore(path, FakeClock())
 
 
-@pytest.mark.parametrize("version", [1, 9])
-def test_a_store_older_than_version_0_5_is_refused_and_left_untouched(path, version):
+@pytest.mark.parametrize("version", [1, 10])
+def test_a_store_older_than_version_0_6_is_refused_and_left_untouched(path, version):
     path.parent.mkdir()
     with closing(connect(path, writable=True)) as db:
         db.execute("CREATE TABLE schema (version INTEGER PRIMARY KEY, applied REAL)")
         db.execute("INSERT INTO schema VALUES (?, 0)", (version,))
     before = path.read_bytes()
-    with pytest.raises(Corrupt, match=r"run Accord 0\.5 on this data"):
+    with pytest.raises(Corrupt, match=r"run Accord 0\.6 on this data"):
         SqliteStore(path, FakeClock())
     assert {file: file.read_bytes() for file in path.parent.iterdir()} == {path: before}
 
 
-def test_a_store_of_version_0_5_is_migrated(path):
+def test_a_store_of_version_0_6_is_migrated(path):
     path.parent.mkdir()
     with closing(connect(path, writable=True)) as db:
-        migrate(db, FakeClock(), {10: load_migrations()[10]})
+        migrate(db, FakeClock(), {11: load_migrations()[11]})
     with closing(SqliteStore(path, FakeClock())) as store:
         commit(store, added_batches=[batch()], added=[task(1, batch=BATCH_ID)])
         assert store.counts() == {Status.PENDING: 1}
@@ -704,19 +702,3 @@ def test_an_empty_database_file_is_refused(tmp_path):
     with pytest.raises(Corrupt, match="is empty"):
         SqliteStore(tmp_path / "accord.db", FakeClock())
     assert not (tmp_path / "accord.db").stat().st_size
-
-
-def test_tasks_of_version_0_5_are_indexed_by_verdict(path, monkeypatch):
-    tasks = [judged(1, Verdict.RUNTIME_ERROR), *(judged(n, Verdict.TIME_LIMIT) for n in (2, 3))]
-    with monkeypatch.context() as patch, closing(SqliteStore(path, FakeClock())) as store:
-        patch.setattr(
-            "accord.stores.sqlite.rows.status_key_of", lambda summary: summary.status.value
-        )
-        commit(store, added_batches=[batch()], added=tasks)
-    tamper(path, "DELETE FROM schema WHERE version > 10")
-    with closing(SqliteStore(path, FakeClock())) as store:
-        assert store.search(TaskQuery(status=("time_limit",))).total == 2
-        _, counters = store.batches([batch_id(1)])[batch_id(1)]
-        assert counters.by_display_status == {"runtime_error": 1, "time_limit": 2}
-        commit(store, purged=[stored.id for stored in tasks])
-        assert store.counts() == {}

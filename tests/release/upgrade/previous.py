@@ -16,13 +16,13 @@ from tests.support.other_user import public_directory
 from tests.support.paths import ROOT
 from tests.support.running_server import clean_env
 
-VERSION = "0.5.0"
-PROTOCOL_REVISION = 3
+VERSION = "0.6.0"
+PROTOCOL_REVISION = 4
 """The revision of its judicator's Thrift service. Its nodes are refused only if ours differs."""
 REVISIONS = (
     f"v{VERSION}",
-    "351a8f31",
-    "HEAD^{/^tests: remove the volumes of executors that Compose has scaled down}",
+    "c12a728e8",
+    "HEAD^{/^docs: say which tests of the sandbox a host skips}",
 )
 """The first that exists is used. A clone may lack the tag, and a rebase changes the hash."""
 PENDING_TAG = "after-upgrade"

@@ -39,7 +39,7 @@ def test_recorded_messages_and_documents_keep_their_meaning(release):
 
 
 def test_calls_of_an_older_revision_are_refused_with_the_remedy():
-    recorded = messages.load(RELEASES_DIR / "0.5.0")
+    recorded = messages.load(RELEASES_DIR / "0.6.0")
     requests = [m for m in recorded if m.kind == "request" and is_of_older_revision(m)]
     assert {"report", "add", "registered_judicators"} <= {request.name for request in requests}
     for request in requests:

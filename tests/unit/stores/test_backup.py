@@ -144,12 +144,12 @@ def test_a_backup_does_not_name_the_bucket(parts):
 
 
 def test_backup_older_than_the_previous_version_is_refused(tmp_path):
-    header = b'{"format":4,"version":"0.3.0","created":1.0}'
+    header = b'{"format":5,"version":"0.5.0","created":1.0}'
     member = tarfile.TarInfo("accord.json")
     member.size = len(header)
     with tarfile.open(tmp_path / "old", "w:gz") as tar:
         tar.addfile(member, io.BytesIO(header))
-    with pytest.raises(Corrupt, match=r"one minor version at a time to 0\.5"):
+    with pytest.raises(Corrupt, match=r"one minor version at a time to 0\.6"):
         backup.verify_backup(tmp_path / "old")
 
 

@@ -1,4 +1,4 @@
-"""The references to blobs in SQLite. Triggers maintain them; see ``migrations/0010.sql``."""
+"""The references to blobs in SQLite. Triggers maintain them; see ``migrations/0011.sql``."""
 
 from __future__ import annotations
 

@@ -21,12 +21,9 @@ from typing import Any
 
 import msgspec
 
-from accord.core.lifecycle.batch import BatchCounters
 from accord.core.model.errors import AccordError, Corrupt, DiskFull, Unavailable
-from accord.core.model.serialization import Decoder, encode
 from accord.core.model.user import FLOOR_DIVISOR
 from accord.ports.clock import Clock
-from accord.stores.common import migrate_status
 from accord.stores.directory import check_not_lost
 from accord.stores.paging import SearchTimeout, monotonic
 from accord.stores.versions import OLD_STORE_ADVICE, OLDEST_SQLITE_SCHEMA
@@ -149,9 +146,6 @@ def load_migrations() -> dict[int, Traversable]:
 
 def migrate(db: sqlite3.Connection, clock: Clock, migrations: dict[int, Traversable]) -> None:
     """Apply pending migrations in one transaction. Raises Corrupt if the schema is too new or too old."""
-    db.create_function("status_key", 2, migrate_status)
-    db.create_function("replace_counts", 2, _replace_counts)
-
     db.execute("BEGIN IMMEDIATE")  # lock first, to serialize processes that start together
     try:
         db.execute("CREATE TABLE IF NOT EXISTS schema (version INTEGER PRIMARY KEY, applied REAL)")
@@ -175,13 +169,6 @@ def migrate(db: sqlite3.Connection, clock: Clock, migrations: dict[int, Traversa
     finally:
         if db.in_transaction:
             db.execute("ROLLBACK")
-
-
-def _replace_counts(document: bytes, counts_json: str) -> bytes:
-    counters = BatchCounters()
-    with suppress(Corrupt):  # only the history of its throughput is lost
-        counters = Decoder(BatchCounters)(document)
-    return encode(msgspec.structs.replace(counters, counts=msgspec.json.decode(counts_json)))
 
 
 def _split_statements(script: str) -> Iterator[str]:

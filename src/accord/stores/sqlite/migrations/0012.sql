@@ -1,0 +1,1 @@
+-- The tables do not change. Version 0.6 must refuse the store, because it would drop the documents' new fields.
