@@ -53,9 +53,11 @@ def test_the_quick_start_works_with_the_oldest_python():
 
 @pytest.mark.timeout(3600)
 def test_the_quick_start_and_the_tests_work_with_the_newest_python():
+    """conda-forge's build lacks several functions of ``os``, ``signal`` and ``fcntl``."""
     with open_bare_machine("trixie", install_python("3.14")) as machine:
         assert machine.run("python3 --version").startswith("Python 3.14.")
         check_quick_start(machine, "debian")
+        assert "tasks can run in images" in machine.run(".venv/bin/accord doctor")
         machine.run("make test-unit test-core", **describe_expected_skips("bwrap"))
 
 
