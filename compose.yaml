@@ -8,7 +8,7 @@
 name: accord
 
 x-node: &node
-  image: accord:0.6.0
+  image: accord:0.7.0
   pull_policy: never
   restart: unless-stopped
   # Longer than the shutdown timeout of a node's services and running programs.

@@ -1,7 +1,7 @@
 # One image for all roles; the command selects the role:
 #
-#   docker build -f deploy/Dockerfile -t accord:0.6.0 .
-#   docker run accord:0.6.0 node run judicator --help
+#   docker build -f deploy/Dockerfile -t accord:0.7.0 .
+#   docker run accord:0.7.0 node run judicator --help
 #
 # Judicators and gateways run no programs, so they can use an image without compilers: --target servers
 #

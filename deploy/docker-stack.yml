@@ -1,16 +1,16 @@
 # A cluster on a Docker Swarm of at least three machines:
 #
-#   docker build -f deploy/Dockerfile -t registry.example/accord:0.6.0 .
-#   docker push registry.example/accord:0.6.0
+#   docker build -f deploy/Dockerfile -t registry.example/accord:0.7.0 .
+#   docker push registry.example/accord:0.7.0
 #   accord cluster init --data ./authority --tokens ./tokens
-#   ACCORD_IMAGE=registry.example/accord:0.6.0 docker stack deploy -c deploy/docker-stack.yml accord
+#   ACCORD_IMAGE=registry.example/accord:0.7.0 docker stack deploy -c deploy/docker-stack.yml accord
 #
 # See docs/howto/administration/containers.md, especially on sandboxes: Swarm services cannot create namespaces.
 
 version: "3.9"
 
 x-node: &node
-  image: ${ACCORD_IMAGE:-accord:0.6.0}
+  image: ${ACCORD_IMAGE:-accord:0.7.0}
   networks: [accord]
   stop_grace_period: 2m
   ulimits:

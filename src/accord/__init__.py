@@ -9,7 +9,7 @@ Example::
 The names here are the most common ones of ``accord.client``.
 """
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 __all__ = [
     "AccordClientError",
