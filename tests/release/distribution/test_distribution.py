@@ -27,7 +27,7 @@ SDIST = f"dist/accord-{__version__}.tar.gz"
 TRACKED = subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines()
 SERVER_BLOCK = find_block("accord up")
 MAKE_COMMANDS = (
-    "make setup",  # run by test_conda_python.py
+    "make setup",  # by tests/release/platforms
     "make run",  # by tests/system/test_bare_machine.py
     "make test",  # by .ci/run
     "make docs",  # by the checkout fixture
