@@ -47,7 +47,12 @@ def application() -> Any:
     from accord.gateway.app import PortRouter, make_app
     from accord.gateway.http.auth import needs_tokens
     from accord.gateway.http.chunking import send_streams_in_chunks
-    from accord.gateway.http.fairness import IS_OVERLOADED_KEY, RequestQueue, admission
+    from accord.gateway.http.fairness import (
+        IS_OVERLOADED_KEY,
+        RequestQueue,
+        admission,
+        find_credential,
+    )
     from accord.gateway.http.slow_clients import (
         ARRIVED_AT_KEY,
         IS_DISCONNECTED_KEY,
@@ -108,7 +113,7 @@ def application() -> Any:
         open_request = reaper.add_request(fd)
         gevent.getcurrent().rawlink(lambda _: reaper.remove_request(open_request))
 
-        credential = environ.get("HTTP_AUTHORIZATION") or environ.get("HTTP_COOKIE", "")
+        credential = find_credential(environ)
         host = (uses_proxy and proxied_client_host(fd)) or environ.get("REMOTE_ADDR", "")
         free_slot = None
         if multi_user:

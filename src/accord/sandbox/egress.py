@@ -198,7 +198,7 @@ class EgressProxy:
             with _closing(client):
                 client.settimeout(SETUP_TIMEOUT_SECONDS)
                 try:
-                    with self._limits.reserve_connection():
+                    with self._reserve_connection(client):
                         # Either side may disconnect, and the program may send a malformed body.
                         with contextlib.suppress(OSError, h11.ProtocolError):
                             self._forward(client)
@@ -212,6 +212,11 @@ class EgressProxy:
         finally:
             self._pause()
             self._free_connections.release()
+
+    def _reserve_connection(
+        self, _client: socket.socket
+    ) -> contextlib.AbstractContextManager[object]:
+        return self._limits.reserve_connection()
 
     def _find_upstream(self, client: socket.socket) -> tuple[socket.socket, Destination]:
         """Return a connection to the host that a program means. Raises Refused."""

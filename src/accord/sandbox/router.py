@@ -59,6 +59,8 @@ class _Offer(msgspec.Struct, frozen=True):
 
     upstream: socket.socket
     destination: Destination
+    reservation: contextlib.ExitStack
+    """The proxy takes it over, because a sandbox may have room for only one connection."""
     ended: threading.Event
     """Set when the proxy takes the connection, or is closed."""
 
@@ -107,6 +109,14 @@ class Router(EgressProxy):
                 offer.ended.set()
 
     # -- connections -------------------------------------------------------------------------
+
+    def _reserve_connection(
+        self, client: socket.socket
+    ) -> contextlib.AbstractContextManager[object]:
+        with contextlib.suppress(OSError), self._handshake_lock:  # the program may have reset it
+            if offer := self._offers.get((client.getpeername(), client.getsockname())):
+                return offer.reservation.pop_all()
+        return super()._reserve_connection(client)
 
     def _find_upstream(self, client: socket.socket) -> tuple[socket.socket, Destination]:
         address, port = client.getsockname()
@@ -158,9 +168,11 @@ class Router(EgressProxy):
         address, port = syn.destination
         is_allowed = self._allows(Destination(address, port, address))
         try:
-            with self._limits.reserve_connection():
+            with contextlib.ExitStack() as reservation:
+                reservation.enter_context(self._limits.reserve_connection())
                 upstream, destination = self._connect(address, port)
-                self._hand_over(_Offer(upstream, destination, threading.Event()), syn, header)
+                offer = _Offer(upstream, destination, reservation, threading.Event())
+                self._hand_over(offer, syn, header)
         except Unavailable:
             self._admit(syn, header)  # the proxy reports the shortage, unless it is over by then
         except Refused as refusal:

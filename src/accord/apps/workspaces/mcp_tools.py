@@ -51,7 +51,7 @@ def _create(arguments: _Create) -> str:
     user = current_caller().user
     template = arguments.template
     setup = services.find_request_setup(template)
-    with services.hold_stream(user):
+    with services.hold_stream(user, is_creating=True):
         session = services.create_workspace(
             context,
             user,

@@ -68,6 +68,10 @@ _READY_TIMEOUT_SECONDS = 300.0
 _UNCHARGED_BYTES = 32 << 10
 """The limit on requests allows each this much for its workspace's record, and again for its body."""
 MAX_WORKSPACE_PAGE_SIZE = 1000
+_CREATION_STREAM_SHARE = 0.75
+"""Creations stop at this part of a user's streams. Those that wait for room would otherwise keep the user's
+workspaces from finishing, and so from making that room.
+"""
 _open_streams: Counter[str] = Counter()
 _streams_lock = threading.Lock()
 
@@ -138,15 +142,18 @@ def list_workspace_page(
 
 
 @contextlib.contextmanager
-def hold_stream(user: UserName) -> Iterator[None]:
+def hold_stream(user: UserName, *, is_creating: bool = False) -> Iterator[None]:
     """Count the current request as a long-lived stream during the block.
 
     Streams have their own limit, so that they do not use up the gateway's capacity for short
-    requests. Raises TooManyRequests if the user has too many.
+    requests. ``is_creating`` marks a request for a further workspace, or for its image. Raises
+    TooManyRequests if the user has too many.
     """
     settings = current_services().settings
     capacity = settings.gateway.max_streams
     user_share = WorkspaceSettings.of(settings).user_share
+    if is_creating:
+        user_share = _CREATION_STREAM_SHARE * min(1.0, user_share)
 
     with _streams_lock:
         if count_available(capacity, user_share, _open_streams, user) <= 0:
@@ -323,7 +330,7 @@ def find_request_setup(template: str) -> Setup:
     """Call ``find_setup_or_image`` for the current request, which may have to wait for a registry."""
     services = current_services()
     user = current_caller().user
-    with hold_stream(user):
+    with hold_stream(user, is_creating=True):
         return find_setup_or_image(
             services, user, template, ImageFinder(services, user, (), check_connected)
         )
@@ -342,7 +349,7 @@ def find_request_image(name: str) -> tuple[str, Setup]:
             return template, setup
     if (reference := parse_reference(name)) is None:
         raise Invalid("This is not an image's reference, such as debian:12.", field="name")
-    with hold_stream(user):
+    with hold_stream(user, is_creating=True):
         finder = ImageFinder(services, user, (), check_connected)
         environment = finder.resolve(reference)
         if environment.image and environment.image.command is None:  # version 0.5 has pulled it

@@ -78,7 +78,11 @@ _MAX_HELPER_OUTPUT_BYTES = 16 << 20
 _MAX_HELPER_ERROR_BYTES = 1000
 _SMALL_TRANSFER_BYTES = 16 << 10
 _TRANSFER_MEMORY = MemoryBudget(16 << 20)
-"""The budget for the chunks that larger transfers have in flight. A transfer waits for its turn."""
+"""The budget for the chunks that larger transfers have in flight.
+
+Beyond it, input waits for its turn. Output goes on in small chunks, because clients that do not read can hold
+the budget for long.
+"""
 _TRANSFER_POLL_SECONDS = 0.05
 _INPUT_TURN_TIMEOUT_SECONDS = 300.0
 _MAX_ARGUMENT_BYTES = 128 << 10
@@ -448,12 +452,15 @@ class Session:
                     self.control(process, shortens_reads=True)
         return output or Output(chunks=(), next_offset=offset)
 
-    def _poll_output(self, process: str, offset: int, wait: float) -> Generator[Output | None]:
+    def _poll_output(
+        self, process: str, offset: int, wait: float, max_bytes: int | None = None
+    ) -> Generator[Output | None]:
         """Yield None every few seconds while one read waits, and then its result."""
         if self._was_read_empty:
             self._place()
         wait = max(0.0, min(wait, self._count_seconds_to_cutoff()))
-        read = partial(self.call, protocol.Read(process=process, offset=offset, wait=wait), Output)
+        operation = protocol.Read(process=process, offset=offset, wait=wait, max_bytes=max_bytes)
+        read = partial(self.call, operation, Output)
 
         if wait <= protocol.READ_WAIT_SECONDS:
             output = read()
@@ -498,15 +505,16 @@ class Session:
                 wait = protocol.READ_WAIT_SECONDS
                 if self._was_read_empty:
                     wait = protocol.LONG_READ_WAIT_SECONDS
-                for result in self._poll_output(process.id, offset, wait):
+                max_bytes = None if self._has_room_for_output() else _SMALL_TRANSFER_BYTES
+                for result in self._poll_output(process.id, offset, wait, max_bytes):
                     if result is None:
                         yield Output(chunks=(), next_offset=offset)
                     else:
                         output = result
 
                 if (turn := self._try_transfer("output", output.next_offset - offset)) is None:
-                    output = Output(chunks=(), next_offset=offset)  # the executor keeps the output
-                    turn = self._wait_for_turn("output", protocol.READ_WAIT_SECONDS)
+                    # The executor keeps the rest. No variable may hold it while the client stalls.
+                    output = result = output.truncate(_SMALL_TRANSFER_BYTES)
                 with turn or contextlib.nullcontext():
                     yield output
 
@@ -518,6 +526,12 @@ class Session:
             if output.end is None:
                 self.abandon(process)
             raise
+
+    def _has_room_for_output(self) -> bool:
+        turn = self._try_transfer("output", 2 * MAX_CHUNK_BYTES)
+        if turn is not None:
+            turn.close()
+        return turn is not None
 
     def _try_transfer(self, direction: str, size: int) -> contextlib.ExitStack | None:
         """Reserve memory for a chunk, or return None if the payer's other transfers have taken it."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import threading
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
 import gevent
@@ -30,6 +30,14 @@ _QUIET_ITERATIONS = 3
 Accepting, reading and starting a request take one iteration each.
 """
 _MAX_KNOWN_SECRETS = 10_000
+_IDENTIFYING_KEYS = (
+    "HTTP_X_ACCESS_TOKEN",  # first, because E2B's clients name a Unix account in Authorization beside it
+    "HTTP_AUTHORIZATION",
+    "HTTP_X_AUTH_TOKEN",
+    "HTTP_X_API_KEY",
+    "HTTP_X_RAPIDAPI_KEY",
+    "HTTP_COOKIE",
+)
 _LOCK_STRIPES = 1000
 """The number of locks that clients are hashed to. Clients that share a lock are scheduled as one client."""
 _WORKER_THREADS = 3
@@ -48,6 +56,15 @@ def yield_to_others(user: str | None = None) -> None:
         admission.admit_queued()
         with _yield_locks[_current_user() if user is None else user]:
             gevent.idle(_IDLE_PRIORITY)  # sleep(0) would poll for I/O only every 50th time
+
+
+def find_credential(environ: Mapping[str, str]) -> str:
+    """Return the header that tells a request's user from the others at its address, or ``""``.
+
+    >>> find_credential({"HTTP_X_API_KEY": "key", "HTTP_COOKIE": "theme=dark"})
+    'key'
+    """
+    return next(filter(None, map(environ.get, _IDENTIFYING_KEYS)), "")
 
 
 class FairAdmission:

@@ -28,34 +28,41 @@ request, and learns from the response that the connection ends.
 CONNECTION_OVERHEAD_BYTES = 256 << 10
 """The memory that each slow connection is charged in addition to its request or response."""
 
+_Group = tuple[str, bool]
+"""A client's host, and whether its connections are receiving a response."""
+
 
 class SlowClientBudget:
     """A memory budget for connections that are waiting for their client.
 
-    When they exceed ``budget_bytes``, the host that uses the most loses its oldest connection. A client
-    therefore cannot lock others out by sending nothing or reading nothing.
+    When they exceed ``budget_bytes``, the group that uses the most loses its oldest connection. A client
+    therefore cannot lock others out by sending nothing or reading nothing. Each host has two groups, so
+    that a burst of its new connections does not end the responses that it is receiving.
     """
 
     def __init__(self, budget_bytes: int) -> None:
         self._free_bytes = budget_bytes
-        self._bytes_by_host: Counter[str] = Counter()
-        self._greenlets_by_host: dict[str, dict[gevent.Greenlet, int]] = {}
+        self._bytes_by_group: Counter[_Group] = Counter()
+        self._greenlets_by_group: dict[_Group, dict[gevent.Greenlet, int]] = {}
 
     @contextmanager
-    def wait_for_client(self, host: str, timeout: float | None, size: int = 0) -> Iterator[None]:
+    def wait_for_client(
+        self, host: str, timeout: float | None, size: int = 0, *, is_responding: bool = False
+    ) -> Iterator[None]:
         """Charge ``size`` bytes to ``host`` during the block. Raises TimeoutError after ``timeout``
         seconds.
         """
         current = gevent.getcurrent()
+        group = host, is_responding
         size += CONNECTION_OVERHEAD_BYTES
-        self._greenlets_by_host.setdefault(host, {})[current] = size
-        self._bytes_by_host[host] += size
+        self._greenlets_by_group.setdefault(group, {})[current] = size
+        self._bytes_by_group[group] += size
         self._free_bytes -= size
 
         while self._free_bytes < 0:
-            [(heaviest_host, _)] = self._bytes_by_host.most_common(1)
-            oldest = next(iter(self._greenlets_by_host[heaviest_host]))
-            self._release(heaviest_host, oldest)
+            [(heaviest_group, _)] = self._bytes_by_group.most_common(1)
+            oldest = next(iter(self._greenlets_by_group[heaviest_group]))
+            self._release(heaviest_group, oldest)
             oldest.kill(block=False)
 
         try:
@@ -66,14 +73,14 @@ class SlowClientBudget:
                 return
             raise TimeoutError
         finally:
-            self._release(host, current)
+            self._release(group, current)
 
-    def _release(self, host: str, greenlet: gevent.Greenlet) -> None:
-        if size := self._greenlets_by_host.get(host, {}).pop(greenlet, 0):
+    def _release(self, group: _Group, greenlet: gevent.Greenlet) -> None:
+        if size := self._greenlets_by_group.get(group, {}).pop(greenlet, 0):
             self._free_bytes += size
-            self._bytes_by_host[host] -= size
-            if not self._bytes_by_host[host]:
-                del self._bytes_by_host[host], self._greenlets_by_host[host]
+            self._bytes_by_group[group] -= size
+            if not self._bytes_by_group[group]:
+                del self._bytes_by_group[group], self._greenlets_by_group[group]
 
 
 class KeepAlive:

@@ -177,7 +177,9 @@ class RequestRetrier:
             client.has_unread_body = False
             rest = self._fetch_response(client, replace(request, body=body), max_silence(body))
 
-        with self._slow_clients.wait_for_client(client.host, _SEND_TIMEOUT_SECONDS, len(rest)):
+        with self._slow_clients.wait_for_client(
+            client.host, _SEND_TIMEOUT_SECONDS, len(rest), is_responding=True
+        ):
             client.socket.sendall(rest)
         return True
 

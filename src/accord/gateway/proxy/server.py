@@ -46,8 +46,8 @@ from accord.tls.credentials import GATEWAY_SOCKET_NAME, website_files
 
 _CLOSE_TIMEOUT_SECONDS = 1.0
 """The time allowed for a client to read the last response and close its side of the connection."""
-_SLOW_CLIENT_BUDGET_BYTES = 512 << 20
-"""The memory budget that is shared by all connections that are waiting for their client."""
+_MIN_SLOW_CLIENTS = 2048
+"""Memory is budgeted for this many connections that wait for their client, or for half of the streams."""
 _MAX_KEPT_CONNECTIONS = 4096
 _LISTEN_BACKLOG = 4096
 _OWN_DESCRIPTORS = 64
@@ -103,9 +103,9 @@ class Proxy:
         self._loaded_mtimes: list[int] = []
 
         self._max_open_files = max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-        self._slow_clients = SlowClientBudget(
-            min(_SLOW_CLIENT_BUDGET_BYTES, max_files // 4 * CONNECTION_OVERHEAD_BYTES)
-        )
+        stream_count = settings.gateway.max_streams * settings.gateway.process_count
+        max_slow_clients = min(max(_MIN_SLOW_CLIENTS, stream_count // 2), max_files // 4)
+        self._slow_clients = SlowClientBudget(max_slow_clients * CONNECTION_OVERHEAD_BYTES)
         self._keep_alive = KeepAlive(min(_MAX_KEPT_CONNECTIONS, max_files // 8))
         self._retrier = RequestRetrier(settings.gateway, self._slow_clients, max_files // 4)
         # Each has a second connection, to the gateway. Further clients wait in the listener's backlog.
@@ -248,7 +248,7 @@ class Proxy:
                 for part in _read_response(gateway, client, request):
                     # There is no timeout, because a client may stop reading for long, as when its
                     # output goes to a pager.
-                    with self._slow_clients.wait_for_client(client.host, None):
+                    with self._slow_clients.wait_for_client(client.host, None, is_responding=True):
                         client.socket.sendall(part)
 
                 if client.has_unread_body:

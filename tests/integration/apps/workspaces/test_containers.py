@@ -47,6 +47,8 @@ from tests.support.workspaces import WorkspaceWorld
 
 CLOCK = SystemClock()
 DAEMON = "sleep 600 >/dev/null 2>&1 &"
+MAX_COMMANDS = 10
+"""How many commands the descriptors of a ``Box`` suffice for."""
 DESCRIBE = """
 import os, stat, zlib
 def visit():
@@ -786,20 +788,39 @@ def test_java_finds_the_limits_of_memory_and_cpus(create):
     assert "cpuset/" not in output  # the cgroups of others
 
 
-def test_a_command_whose_child_keeps_its_output_open_still_counts(box, monkeypatch):
-    monkeypatch.setattr("accord.apps.workspaces.executor.instance._MAX_PROCESSES", 1)
-    monkeypatch.setattr("accord.apps.workspaces.executor.process._OUTPUT_GRACE_SECONDS", 0.1)
-    process = box.instance._processes[box.start("echo unread; sleep 600 &")]
-    poll_until(lambda: process.ended_at < math.inf)
-    with pytest.raises(TooLarge, match="commands already"):
-        box.start("true")
-    assert not process._chunks
-
-
-def test_all_workspaces_of_a_user_take_turns_to_drop_unread_output(box, create, monkeypatch):
+def test_children_that_keep_their_output_open_take_no_descriptors_of_the_executor(box, monkeypatch):
     monkeypatch.setattr("accord.apps.workspaces.executor.process._OUTPUT_GRACE_SECONDS", 0.0)
-    box.run("yes &")
+    writer = "until [ -e go ]; do sleep 0.1; done; head -c 1M /dev/zero && touch written"
+
+    for _ in range(MAX_COMMANDS + 1):
+        box.run(f"({writer}; sleep 600) &")
+
+    box.run("touch go; until [ -e written ]; do sleep 0.1; done")
+
+
+def test_the_outputs_that_children_keep_open_are_bounded(box, monkeypatch):
+    monkeypatch.setattr("accord.apps.workspaces.executor.process._OUTPUT_GRACE_SECONDS", 0.0)
+
+    def leave_children():
+        for _ in range(200):
+            box.run("sleep 600 &")
+
+    with pytest.raises(Invalid, match="background processes keep the output"):
+        leave_children()
+
+
+def test_all_workspaces_of_a_user_take_turns_to_drop_unread_output(box, create):
+    box.instance.perform("", Control(process=box.start("yes"), detaches=True))
     poll_until(create().container.group.pause_lock.locked)
+
+
+def test_a_read_returns_no_more_than_it_asks_for(box):
+    process = box.start("echo whole")
+    box.wait(process)
+
+    output = box.instance.perform("", Read(process=process, offset=1, max_bytes=2))
+
+    assert (output.chunks, output.next_offset, output.end) == ((("stdout", b"ho"),), 3, None)
 
 
 def test_long_paths_cannot_inflate_the_index_of_a_checkpoint(box):
@@ -878,7 +899,7 @@ def test_a_pause_ends_a_long_read(box):
 
 
 def test_the_descriptors_of_all_commands_are_bounded(box):
-    for _ in range(10):
+    for _ in range(MAX_COMMANDS):
         box.start("sleep 600")
     with pytest.raises(Unavailable, match="share of the executor's file descriptors"):
         box.start("true")

@@ -5,6 +5,7 @@ import socket
 
 import pytest
 
+from accord.apps.workspaces.executor.shares import SharedPool, WorkspaceDescriptors
 from accord.apps.workspaces.protocol import Control, Start
 from accord.core.model.errors import SandboxError
 from accord.core.model.network import ALL_ADDRESSES, HostRules, NetworkRules
@@ -44,7 +45,7 @@ class Network:
     All names under .test lead to ``site``, and the address leads to ``address_site``.
     """
 
-    def __init__(self, box, monkeypatch, stack):
+    def __init__(self, box, monkeypatch, stack, reserve_connection=contextlib.nullcontext):
         self.box = box
         self.site = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         self.site.settimeout(30)
@@ -72,7 +73,9 @@ class Network:
             box.container.router_fds,
             rules,
             NetworkRules(),
-            RelayLimits(box.container.group.network_throttle),
+            RelayLimits(
+                box.container.group.network_throttle, reserve_connection=reserve_connection
+            ),
             box.instance.record_refusal,
         )
         stack.callback(self.router.close)
@@ -159,6 +162,19 @@ def test_an_allowed_address_is_connected_once_and_carries_any_protocol(network):
         assert connection.recv(4096) == b"ping"
         connection.sendall(b"pong")
     assert network.read_output(process) == "b'pong'"
+
+
+def test_an_address_is_reached_from_an_executor_without_spare_descriptors(create, monkeypatch):  # noqa: F811 - the fixture
+    descriptors = WorkspaceDescriptors(SharedPool("file descriptors", 0, 1.0), "ann")
+    with contextlib.ExitStack() as stack:
+        network = Network(
+            create(has_network=True), monkeypatch, stack, descriptors.reserve_connection
+        )
+
+        network.send(SITE_ADDRESS, b"ping", network.address_port)
+
+        with network.address_site.accept()[0] as connection:
+            assert connection.recv(4096) == b"ping"
 
 
 def test_an_allowed_address_with_a_closed_port_refuses_the_connection(network):

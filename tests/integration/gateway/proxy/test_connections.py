@@ -346,3 +346,17 @@ def test_slow_reader_loses_only_its_own_oldest_connections() -> None:
     gevent.joinall(waiting, timeout=30, count=2)
     assert [greenlet.dead for greenlet in waiting] == [False, True, True, False, False]
     gevent.killall(waiting)
+
+
+def test_a_burst_of_new_connections_does_not_end_a_response() -> None:
+    slow = SlowClientBudget(35 << 20)
+
+    def wait(*, is_responding: bool) -> None:
+        with slow.wait_for_client("ann", None, 10 << 20, is_responding=is_responding):
+            Event().wait()
+
+    waiting = [gevent.spawn(wait, is_responding=number == 0) for number in range(5)]
+    gevent.joinall(waiting, timeout=30, count=2)
+
+    assert [greenlet.dead for greenlet in waiting] == [False, True, True, False, False]
+    gevent.killall(waiting)

@@ -229,7 +229,7 @@ def create() -> Response:
 
     setup = services.find_request_setup(body.template_id)
     on_pause = Expiry.FREEZE if body.auto_pause_memory else Expiry.STOP
-    with services.hold_stream(user):
+    with services.hold_stream(user, is_creating=True):
         session = services.create_workspace(
             context,
             user,

@@ -16,6 +16,7 @@ from collections.abc import Iterable, Sequence
 from functools import cached_property, partial
 from typing import Any
 
+import msgspec
 from flask import Flask, Request, Response, g, request
 from msgspec.structs import replace
 from werkzeug.exceptions import HTTPException, Unauthorized
@@ -43,13 +44,12 @@ from accord.apps.workspaces.waiting_client import WaitingClient
 from accord.core.model.errors import AccordError, NotDone, NotFound, Unauthenticated, Unavailable
 from accord.core.model.ids import UserName
 from accord.gateway.api.blobs import BlobUpload
-from accord.gateway.api.responses import plain_json_response
 from accord.gateway.app import WsgiApp, uwsgi_chunk_reader
 from accord.gateway.http.auth import Services, needs_tokens
 from accord.gateway.http.fairness import refuse_if_overloaded
 from accord.gateway.http.middleware import disable_proxy_buffering
 from accord.gateway.http.parsing import Environ, RequestMiddleware, StartResponse
-from accord.gateway.http.slow_clients import LIFT_AUTH_TIMEOUT_KEY
+from accord.gateway.http.slow_clients import LIFT_AUTH_TIMEOUT_KEY, MARK_AUTHENTICATED_KEY
 
 _TARGET_KEY = "accord.sandbox"
 """The WSGI environ key of the sandbox's ID, its port, and whether the host name gave them."""
@@ -129,9 +129,10 @@ def _make_app(services: Services) -> Flask:
 
 def _handle_error(error: AccordError | HTTPException) -> Response:
     status, message = envd.describe_sandbox_error(error)
+    response = error_response(status, message)
     if request.path.startswith(("/process.", "/filesystem.")):
-        return plain_json_response(envd.describe_connect_error(status, message), status)
-    return error_response(status, message)
+        response.set_data(msgspec.json.encode(envd.describe_connect_error(status, message)))
+    return response
 
 
 def _open_session(services: Services) -> Response | None:
@@ -180,6 +181,11 @@ def _open_session(services: Services) -> Response | None:
 
     if is_visitor:
         session.payer = UserName(f"visitors of {workspace.user}")
+    elif any(
+        is_same_secret(request.headers.get("X-Access-Token", ""), grant.secret)
+        for grant in presented
+    ):
+        request.environ.get(MARK_AUTHENTICATED_KEY, lambda _user: None)(workspace.user)
     hold_until_request_ends(workspaces.hold_session(session))
     if not is_api:
         return ports.forward(

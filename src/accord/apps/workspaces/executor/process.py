@@ -27,7 +27,7 @@ from accord.apps.workspaces.protocol import (
     ProcessInfo,
     Start,
 )
-from accord.core.model.errors import Invalid, SandboxError, TooLarge
+from accord.core.model.errors import AccordError, Invalid, SandboxError, TooLarge
 from accord.ports.clock import Clock
 from accord.sandbox.container.container import Container
 from accord.sandbox.egress import Refused
@@ -268,18 +268,24 @@ class Process:
             self._clock.wait_event(threading.Event(), _DISCARD_PAUSE_SECONDS)
 
     def _discard_output(self) -> None:
-        """Read and drop the output of background children, which must neither block nor get SIGPIPE."""
-        while self._streams:
-            self._wait_for_turn_to_drop()
-            for fd in _poll([*self._streams], 3600.0):
-                with contextlib.suppress(BlockingIOError):
-                    if not _read_or_end(fd):
-                        del self._streams[fd]
-                        os.close(fd)
+        """Leave the output of background children to the agent. They must neither block nor get SIGPIPE.
+
+        Here, it would take the descriptors that are reserved for the next command.
+        """
+        fds, self._streams = [*self._streams], {}
+        try:
+            if fds:
+                with contextlib.suppress(AccordError):  # the whole container has ended
+                    self._container.request("discard", fds)
+        finally:
+            for fd in fds:
+                os.close(fd)
 
     # -- other threads -----------------------------------------------------------------------
 
-    def read(self, offset: int, wait: float = READ_WAIT_SECONDS) -> Output:
+    def read(
+        self, offset: int, wait: float = READ_WAIT_SECONDS, max_bytes: int | None = None
+    ) -> Output:
         """Return the output from an offset on.
 
         Raises TooLarge if that output was dropped, and SandboxError if the infrastructure ended the
@@ -313,6 +319,8 @@ class Process:
                     "A part of the process's output was dropped, because nobody read it."
                 )
             output = self._slice(offset)
+            if max_bytes is not None:
+                output = output.truncate(max_bytes)
             self._was_read_to_end |= output.end is not None
             return output
 
@@ -355,7 +363,7 @@ class Process:
             return msgspec.structs.replace(output, chunks=(("stdout", data),))
 
     def drop_output(self) -> None:
-        """Free the buffer of an ended process. Its thread lives on while children keep the pipes open."""
+        """Free the buffer of an ended process."""
         with self._changed:
             self._chunks.clear()
             self._first_offset = self._next_offset
@@ -410,15 +418,6 @@ def set_terminal_size(fd: int, rows: int, columns: int) -> None:
     """Resize a terminal. Raises OSError if the descriptor is something else."""
     size = (max(1, min(number, 0xFFFF)) for number in (rows, columns))
     fcntl.ioctl(fd, termios.TIOCSWINSZ, struct.pack("4H", *size, 0, 0))
-
-
-def _read_or_end(fd: int) -> bytes:
-    try:
-        return os.read(fd, _READ_BYTES)
-    except BlockingIOError:
-        raise
-    except OSError:  # a terminal reports its end as EIO
-        return b""
 
 
 def _poll(fds: list[int], seconds: float, events: int = select.POLLIN) -> list[int]:

@@ -22,6 +22,10 @@ _EXECUTOR_DESCRIPTORS = 512
 """For the executor's own connections, and for the pulls, starts and checkpoints in progress."""
 _DESCRIPTORS_PER_SLOT = 32
 _MAX_WITHHELD_SHARE = 0.25
+ADMITTED_DESCRIPTOR_SHARE = 31 / 32
+"""No workspace is placed beyond this, because a large step keeps its executors full. The rest is for further
+processes and connections: pip opens a second one.
+"""
 
 
 def count_workspace_descriptors(limit: int, slots: int) -> int:
