@@ -234,14 +234,15 @@ def test_the_error_output_of_a_helper_is_not_collected(site):
     assert held_bytes < 5 * MIB
 
 
-def test_output_waits_on_the_executor_while_a_users_other_streams_are_unread(site, monkeypatch):
-    monkeypatch.setattr(protocol, "READ_WAIT_SECONDS", 0.0)
+def test_output_goes_on_in_small_chunks_while_a_users_other_streams_are_unread(site):
     session = EndlessOutput(site)
+    chunk_bytes = len(session.CHUNK)
     with ExitStack() as stack:
         streams = [stack.enter_context(closing(session.follow(session.PROCESS))) for _ in range(65)]
-        assert [bool(next(stream).chunks) for stream in streams] == [True] * 64 + [False]
+        assert [next(stream).next_offset for stream in streams] == [chunk_bytes] * 64 + [16 << 10]
+
         streams[0].close()
-        assert next(streams[-1]).next_offset == len(session.CHUNK)
+        assert next(streams[-1]).next_offset == (16 << 10) + chunk_bytes
 
 
 def test_a_list_of_processes_waits_for_the_users_budget(site, monkeypatch):

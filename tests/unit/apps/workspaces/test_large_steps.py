@@ -10,16 +10,14 @@ import pytest
 from werkzeug.exceptions import TooManyRequests
 
 from accord import config
-from accord.apps.workspaces import call_queue, services, session
+from accord.apps.workspaces import call_queue, services
 from accord.apps.workspaces.call_queue import QueuedChannel
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.judicator import handler
 from accord.apps.workspaces.model import Setup, Workspace, owner_key
-from accord.apps.workspaces.protocol import End, Output, ProcessInfo, Start
 from accord.core.model.errors import Invalid, NoResponse
 from accord.core.model.ids import UserName
 from accord.core.model.user import LOCAL_USER
-from accord.gateway.buffers import MemoryBudget
 from accord.gateway.http.fairness import IS_OVERLOADED_KEY
 from accord.system.clock import call_in_thread
 from tests.support.site import open_site
@@ -101,28 +99,6 @@ def test_creations_leave_streams_for_the_users_workspaces(site, monkeypatch, pat
 
         assert (response.status_code, response.headers["Retry-After"]) == (429, "2")
         streams.enter_context(services.hold_stream(LOCAL_USER))
-
-
-def test_output_goes_on_while_stalled_clients_hold_the_users_memory(site, monkeypatch):
-    monkeypatch.setattr(session, "_TRANSFER_MEMORY", MemoryBudget(0))
-    data = bytes(range(256)) * 1000
-
-    def read_everything(operation, _result_type):
-        rest = (("stdout", data[operation.offset :]),)
-        return Output(chunks=rest, next_offset=len(data), end=End(exit_code=0))
-
-    create(site, IDS[0])
-    with site.app.test_request_context("/api/v1/workspaces"):
-        reader = services.open_session(IDS[0], is_reading=True)
-    monkeypatch.setattr(reader, "call", read_everything)
-
-    outputs = reader.follow(
-        ProcessInfo(id="cat", pid=2, offset=0, start=Start(argv=("cat",), cwd="/"))
-    )
-    chunks = [chunk for output in outputs for _, chunk in output.chunks]
-
-    assert b"".join(chunks) == data
-    assert max(map(len, chunks)) == 16 << 10
 
 
 @pytest.mark.parametrize(

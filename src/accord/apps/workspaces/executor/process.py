@@ -272,7 +272,8 @@ class Process:
 
         Here, it would take the descriptors that are reserved for the next command.
         """
-        fds, self._streams = [*self._streams], {}
+        fds = [*self._streams]
+        self._streams.clear()
         try:
             if fds:
                 with contextlib.suppress(AccordError):  # the whole container has ended
