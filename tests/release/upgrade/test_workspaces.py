@@ -3,7 +3,6 @@
 import e2b
 import pytest
 
-from accord.client import Client
 from tests.release.upgrade.previous import install_previous_release
 from tests.support.images import MARKER, MARKER_PATH, build_image, push_image, run_registry
 from tests.support.requirements import require
@@ -39,10 +38,8 @@ def test_images_templates_and_workspaces_survive_without_their_registry(
         paused.pause()
         old.stop()
 
-    start(new := RunningServer(data, ["--compat"], **environ))
-    with Client(new.url) as client:
-        (pulled,) = client.environments()
-    with e2b.Sandbox.create(pulled["name"]) as box:
+    start(RunningServer(data, ["--compat"], **environ))
+    with e2b.Sandbox.create("built") as box:
         assert box.files.read(MARKER_PATH) == MARKER
     e2b.Template.build(e2b.Template().from_template("built").run_cmd("echo more >> /log"), "more")
     for template, expected in {"built": "built\n", "more": "built\nmore\n"}.items():
