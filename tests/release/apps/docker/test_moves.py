@@ -6,7 +6,7 @@ import random  # noqa: TID251  # the run's seed sets it for each test
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from typing import NamedTuple
 
 import docker
@@ -49,17 +49,25 @@ class Fault(NamedTuple):
     delay: float | None
 
 
-@pytest.fixture(scope="module")
-def server(tmp_path_factory):
+@contextmanager
+def run_server(directory):
     with run_fake_registry() as registry:
         registry.publish("latest", make_tar(busybox_layer()))
         running = RunningServer(
-            tmp_path_factory.mktemp("moves") / "data",
-            ACCORD_WORKSPACES_REGISTRIES=f"docker.io={registry.address}",
+            directory / "data", ACCORD_WORKSPACES_REGISTRIES=f"docker.io={registry.address}"
         )
         running.start()
+        try:
+            yield running
+        finally:
+            running.stop()
+
+
+@pytest.fixture
+def server(tmp_path):
+    """Each test has its own, because Boot waits longer after each crash of a service."""
+    with run_server(tmp_path) as running:
         yield running
-        running.stop()
 
 
 def perform(container, step):
@@ -106,8 +114,10 @@ def run_episode(server, fault=None):
 
 
 @pytest.fixture(scope="module")
-def undisturbed(server):
-    results, events = run_episode(server)
+def undisturbed(tmp_path_factory):
+    with run_server(tmp_path_factory.mktemp("undisturbed")) as running:
+        results, events = run_episode(running)
+
     assert not events
     assert results[-1].output[0].endswith(b"1\n2\n3\ncontent")
     return results
