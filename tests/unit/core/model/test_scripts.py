@@ -3,6 +3,7 @@
 import pytest
 
 from accord.core.model.errors import Invalid
+from accord.core.model.languages import PRESETS
 from accord.core.model.scripts import check_takes_arguments, forward_arguments
 
 
@@ -76,3 +77,12 @@ def test_a_script_that_mentions_its_arguments_runs_unchanged(script: str) -> Non
 def test_any_other_script_is_refused(script: str) -> None:
     with pytest.raises(Invalid, match=r'Write "\$@" where they belong'):
         check_takes_arguments(script, "execute.command")
+
+
+@pytest.mark.parametrize("language", PRESETS)
+def test_every_command_of_a_built_in_language_takes_arguments(language: str) -> None:
+    preset = PRESETS[language]
+    api_commands = [entry.run for entry in (preset.judge0, preset.piston) if entry and entry.run]
+
+    for command in (preset.run, *api_commands):
+        check_takes_arguments(command, "run")
