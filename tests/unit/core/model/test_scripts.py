@@ -85,4 +85,4 @@ def test_every_command_of_a_built_in_language_takes_arguments(language: str) -> 
     api_commands = [entry.run for entry in (preset.judge0, preset.piston) if entry and entry.run]
 
     for command in (preset.run, *api_commands):
-        check_takes_arguments(command, "run")
+        check_takes_arguments(command if isinstance(command, str) else tuple(command), "run")
