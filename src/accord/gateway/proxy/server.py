@@ -20,7 +20,7 @@ from gevent.lock import Semaphore
 from gevent.pool import Pool
 from gevent.server import StreamServer
 
-from accord.config import Settings, is_loopback
+from accord.config import GatewaySettings, Settings, is_loopback
 from accord.gateway.proxy.connections import (
     CONNECTION_OVERHEAD_BYTES,
     IDLE_TIMEOUT_SECONDS,
@@ -86,6 +86,12 @@ _NO_GATEWAY_RESPONSE = make_response(
 _log = logs.get_logger("gateway")
 
 
+def count_slow_clients(settings: GatewaySettings, max_open_files: int) -> int:
+    """Return how many connections may wait for their clients at once."""
+    stream_count = settings.max_streams * settings.process_count
+    return min(max(_MIN_SLOW_CLIENTS, stream_count // 2), max_open_files // 4)
+
+
 class Proxy:
     """Terminates TLS, forwards requests to the gateway, and retries those to ``retried_paths``."""
 
@@ -103,8 +109,7 @@ class Proxy:
         self._loaded_mtimes: list[int] = []
 
         self._max_open_files = max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-        stream_count = settings.gateway.max_streams * settings.gateway.process_count
-        max_slow_clients = min(max(_MIN_SLOW_CLIENTS, stream_count // 2), max_files // 4)
+        max_slow_clients = count_slow_clients(settings.gateway, max_files)
         self._slow_clients = SlowClientBudget(max_slow_clients * CONNECTION_OVERHEAD_BYTES)
         self._keep_alive = KeepAlive(min(_MAX_KEPT_CONNECTIONS, max_files // 8))
         self._retrier = RequestRetrier(settings.gateway, self._slow_clients, max_files // 4)

@@ -14,6 +14,8 @@ from typing import Literal
 import httpx
 import pytest
 
+from accord.config import GatewaySettings
+from accord.gateway.proxy.server import count_slow_clients
 from tests.support.requirements import NODE_MODULES
 from tests.support.waiting import poll_until
 from tests.system.apps.compat.rewards import correct_completion, load_verl_reward
@@ -22,6 +24,7 @@ from tests.system.apps.compat.rewards import correct_completion, load_verl_rewar
 def test_thousands_of_idle_connections_do_not_block_others(server):
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    max_count = count_slow_clients(GatewaySettings(), hard_limit)
     address = ("127.0.0.1", int(server.url.rpartition(":")[2]))
     with ExitStack() as opened:
 
@@ -29,7 +32,7 @@ def test_thousands_of_idle_connections_do_not_block_others(server):
             return opened.enter_context(socket.create_connection(address, 60, (host, 0)))
 
         first = connect("127.0.0.1")
-        silent = [connect("127.0.0.2") for _ in range(2100)]
+        silent = [connect("127.0.0.2") for _ in range(max_count + 50)]
         assert silent[0].recv(1) == b""
         # It is older than all of them, so it would be gone if they had only run out of time.
         first.sendall(b"GET /api/v1/health HTTP/1.1\r\nHost: localhost:%d\r\n\r\n" % address[1])
