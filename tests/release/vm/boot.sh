@@ -31,6 +31,10 @@ mkdir -p "$cache" "$out"
 
 download() { apt-get -qq download "$@" || exit 126; }
 
+# Tests start several machines at once, and only one may fill the cache.
+exec {cache_lock}< "$cache"
+flock "$cache_lock"
+
 tools=$cache/tools
 if [ ! -d "$tools" ]; then
     mkdir "$work/debs"
@@ -69,6 +73,8 @@ END
     rm -rf "$work/kernel"
     mv "$boot.new" "$boot"
 fi
+
+exec {cache_lock}<&-
 
 # -- what the machine sees --------------------------------------------------------------------
 
