@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
+import requests
 
 from accord.client import Client
 from accord.grader import Grader, NoVerdict
+from tests.support.command_line import run_accord
 from tests.support.running_server import SERVICES, RunningServer
 from tests.support.waiting import poll_until
 
@@ -21,7 +26,7 @@ SLOW_REPLIES = [f"import time; time.sleep(2)\n{code}" for code in (RIGHT, "doubl
 
 @pytest.fixture
 def server(tmp_path):
-    running = RunningServer(tmp_path / "data")
+    running = RunningServer(tmp_path / "data", ["--compat"])
     running.start()
     yield running
     running.stop()
@@ -76,3 +81,28 @@ def test_a_full_quota_is_an_outage(tmp_path):
             Grader(server.url, outage_timeout=2, skip_broken=True).grade(row, "print(1)")
     finally:
         server.stop()
+
+
+def test_run_code_has_its_result_if_the_token_is_checked_too_late(server):
+    """The gateway closes the proxy's connection meanwhile, which must not count as a client that left."""
+    token = run_accord(None, "token", "create", "--user", "ann", "--data", str(server.data)).stdout
+    # The program outlasts the cached token, and the first check for a client that has left.
+    run_code = partial(
+        requests.post,
+        f"{server.url}/run_code",
+        json={"language": "python", "code": "import time; time.sleep(4); print(42)"},
+        headers={"Authorization": f"Bearer {token.decode().strip()}"},
+        timeout=120,
+    )
+    assert run_code().json()["status"] == "Success"  # the proxy now knows the user
+
+    log = server.data / "logs" / "gateway.log"
+    with ThreadPoolExecutor() as pool:
+        pid = server.kill("judicator", signal.SIGSTOP)
+        try:
+            response = pool.submit(run_code)
+            poll_until(lambda: "connections_closed" in log.read_text(), 60)
+        finally:
+            os.kill(pid, signal.SIGCONT)
+
+        assert response.result().json()["status"] == "Success", response.result().text

@@ -261,15 +261,19 @@ def read_request_courses() -> tuple[str, ...]:
 
 
 def current_caller() -> Caller:
-    """Return the caller of the current request. Raises Unauthenticated without a valid token."""
+    """Return the caller of the current request.
+
+    Raises Unauthenticated without a valid token, and Unavailable if it could not be checked in time.
+    """
     request_state = vars(unwrap_proxy(g))
     caller: Caller | None = request_state.get("caller")
     if caller is None:
         services = current_services()
         uses_tokens = is_token_required(services.settings.gateway)
-        caller = request_state["caller"] = _authenticate(services) if uses_tokens else _LOCAL_ADMIN
+        caller = _authenticate(services) if uses_tokens else _LOCAL_ADMIN
         if mark_authenticated := unwrap_proxy(request).environ.get(MARK_AUTHENTICATED_KEY):
             mark_authenticated(caller.user if uses_tokens else "")
+        request_state["caller"] = caller
     return caller
 
 

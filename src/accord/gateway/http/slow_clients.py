@@ -20,12 +20,15 @@ from contextlib import suppress
 import msgspec
 from gevent import monkey
 
+from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
 from accord.system import logs
 from accord.tls.credentials import PROXY_PEER_PREFIX
 
 MARK_AUTHENTICATED_KEY = "accord.greet"
-"""The WSGI environ key of a function to call with the user name after authentication."""
+"""The WSGI environ key of a function to call with the user name after authentication. It raises
+Unavailable if that is too late.
+"""
 MARK_STREAM_KEY = "accord.mark_stream"
 """The WSGI environ key of a function that exempts the request from ``gateway.concurrency``. The caller
 must keep to ``GatewaySettings.max_streams``.
@@ -115,12 +118,25 @@ class OpenRequest:
         self.fd = fd
         self.inode = os.fstat(fd).st_ino
         self.deadline = math.inf
+        self._has_expired = False
         self._clock = clock
 
     def start_auth_timeout(self) -> None:
         self.deadline = self._clock.monotonic() + AUTH_TIMEOUT_SECONDS
 
     def lift_auth_timeout(self) -> None:
+        """Let the request go on without a timeout. Raises Unavailable if its connection has been closed.
+
+        The client sends such a request again. If this one went on too, it would take the closed
+        connection for a client that has left, and cancel the task that both wait for.
+        """
+        if self._has_expired:
+            raise Unavailable("The token was not checked in time. Send the request again.")
+        self.deadline = math.inf
+
+    def expire(self) -> None:
+        """Record that the connection is being closed for its timeout."""
+        self._has_expired = True
         self.deadline = math.inf
 
 
@@ -186,7 +202,7 @@ class SlowClientReaper:
         now = self._clock.monotonic()
         fds = []
         for request in [request for request in self._requests.values() if request.deadline < now]:
-            request.lift_auth_timeout()
+            request.expire()
             with suppress(OSError):  # it has just ended
                 if os.fstat(request.fd).st_ino == request.inode:
                     fds.append(request.fd)

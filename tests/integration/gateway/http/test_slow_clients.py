@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from accord.core.model.errors import Unavailable
 from accord.gateway.http.slow_clients import (
     AUTH_TIMEOUT_SECONDS,
     OpenRequest,
@@ -90,6 +91,18 @@ def test_only_silent_and_anonymous_connections_time_out(silent_server: SilentSer
     silent_server.clock.advance(2)
     silent_server.reaper.reap()
     assert closed_flags(clients) == [True, True, False, False]
+
+
+def test_a_request_whose_connection_was_closed_cannot_go_on(silent_server: SilentServer) -> None:
+    silent_server.connect(1, has_request=True)
+    (request,) = silent_server.requests
+    request.start_auth_timeout()
+
+    silent_server.clock.advance(AUTH_TIMEOUT_SECONDS + 1)
+    silent_server.reaper.reap()
+
+    with pytest.raises(Unavailable, match="Send the request again"):
+        request.lift_auth_timeout()
 
 
 def test_client_disconnect_is_detected() -> None:
