@@ -7,7 +7,6 @@ the same values, in increasing order of precedence. ``load`` merges and validate
 from __future__ import annotations
 
 import ast
-import contextlib
 import copy
 import functools
 import ipaddress
@@ -35,6 +34,7 @@ from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.scheduling.executor import toolchain_language
 from accord.core.scheduling.reputation import MAX_AUDIT_SAMPLE, AuditPolicy, TrustPolicy
 from accord.ports.sandbox import Mount
+from accord.system.cgroups import read_memory_limits
 
 _ADDRESS_PATTERN = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^\s:/=,\[\]]+):[0-9]{1,5}")
 _ETCD_MEMBER_PATTERN = re.compile(r"[^\s=,]+=" + _ADDRESS_PATTERN.pattern)
@@ -296,10 +296,6 @@ _STREAM_MEMORY_SHARE = 0.25
 _MEMORY_PER_STREAM_BYTES = 256 << 10
 _MAX_STREAMS_PER_PROCESS = 15_000
 """Their calls share a connection to a judicator, and must stay below ``rpc.server.MAX_OPEN_CALLS``."""
-_CGROUP_MEMORY_LIMIT_PATHS = (
-    "/sys/fs/cgroup/memory.max",
-    "/sys/fs/cgroup/memory/memory.limit_in_bytes",
-)
 
 
 def default_gateway_processes(cores: int, memory_limit: int = sys.maxsize) -> int:
@@ -331,7 +327,7 @@ def count_streams_per_process(descriptor_limit: int, memory: int, processes: int
 
 @functools.cache
 def _measure_stream_resources() -> tuple[int, int]:
-    """Return the hard limit on a process's file descriptors, and the bytes of this machine's memory."""
+    """Return the hard limit on a process's file descriptors, and the bytes of memory that it may use."""
     import resource  # Windows lacks it, and its clients import this module
 
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
@@ -342,12 +338,10 @@ def _usable_cores() -> int:
     return len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
 
 
+@functools.cache
 def _cgroup_memory_limit() -> int:
-    """Return the memory limit of this container in bytes, or a huge number if there is none."""
-    for path in _CGROUP_MEMORY_LIMIT_PATHS:
-        with contextlib.suppress(OSError, ValueError):  # the other cgroup version, or "max"
-            return int(Path(path).read_bytes())
-    return sys.maxsize
+    """Return the lowest memory limit of this process's cgroups in bytes, or else a huge number."""
+    return min(read_memory_limits(), default=sys.maxsize)
 
 
 class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,7 +1,8 @@
 """How many slots, CPUs and bytes of memory an executor offers.
 
 It keeps back enough memory that its cgroup does not run out when all slots run programs that allocate
-without end. On Kubernetes, the kernel would then kill the whole container.
+without end. On Kubernetes, the kernel would then kill the whole container. The reserve does not cover a
+program that allocates in dozens of processes at once, unless a cgroup limits it.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from accord.core.scheduling.matching import (
     reserved_memory,
 )
 from accord.ports.sandbox import MemoryBudget
-from accord.sandbox.accounting.hierarchy import read_cpu_quotas, read_memory_limits
+from accord.system.cgroups import read_cpu_quotas, read_memory_limits
 
 _EXECUTOR_BYTES = 128 * MIB
 """The memory of Boot, the executor's main process and the zygote of its workers."""

@@ -34,7 +34,7 @@ from accord.core.model.network import HostRules, NetworkRules
 from accord.executor.cache.unpacking import ARCHIVE_NAME, FILES_NAME, Unpacker
 from accord.executor.containers import ContainerLayers, create_runtime
 from accord.ports.sandbox import Command
-from accord.sandbox.accounting.hierarchy import pid_namespace, read_memory_limits
+from accord.sandbox.accounting.hierarchy import pid_namespace
 from accord.sandbox.accounting.selection import choose_accounting
 from accord.sandbox.container.container import Container, ContainerSpec
 from accord.sandbox.container.id_ranges import find_id_range
@@ -46,8 +46,9 @@ from accord.sandbox.guest.unpack_layer import LayerLimits
 from accord.sandbox.launch.code_bundle import open_native_library
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.router import Router
+from accord.system.cgroups import read_memory_limits
 from accord.system.clock import SystemClock
-from tests.support.memory_hogs import HOGS
+from tests.support.memory_hogs import FILL_TMP, GROW, HOGS
 from tests.support.suites.sandbox_suite import (
     LIMITS,
     PATH,
@@ -429,11 +430,14 @@ def hogs_do_not_kill_a_server_whose_cgroup_is_like_a_pods() -> None:
     become(65534)
     os.environ["HOME"] = tempfile.mkdtemp()
     url = start_server("--compat")
-    for name in ("mmap", "one mmap", "files and forks"):
-        language, code = HOGS[name]
+
+    # Between two samples, each process gets a time slice of this machine's only CPU, in which it
+    # allocates about 6 MiB. The reserve of 64 MiB covers eight processes.
+    forks = f"{FILL_TMP}import os\nfor _ in range(3): os.fork()\n{GROW}"
+    for language, code in (HOGS["mmap"], HOGS["one mmap"], ("python", forks)):
         request = {"language": language, "code": code, "run_timeout": 200}
         response = requests.post(f"{url}/run_code", json=request, timeout=_CASE_TIMEOUT_SECONDS)
-        assert response.json()["message"] == "memory limit", (name, response.text)
+        assert response.json()["message"] == "memory limit", (code, response.text)
     assert "oom_kill 0" in (service / "memory.events").read_text()
 
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
+import resource
 
 import pytest
 
-from accord.config import ExecutorSettings, Settings
+from accord import config
+from accord.config import ExecutorSettings, GatewaySettings, Settings
 from accord.core.model.limits import MIB
 from accord.executor.capacity import divide_capacity, measure_capacity
-from accord.sandbox.accounting import hierarchy
+from accord.system import cgroups
 
 V1_MOUNTS = "cgroup {0}/cpu cgroup rw,cpu,cpuacct 0 0\ncgroup {0}/memory cgroup rw,memory 0 0"
 V1 = {
@@ -41,7 +43,7 @@ def pod(request, tmp_path, monkeypatch):
     for name, value in {**files, "mounts": mounts.format(tmp_path)}.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(str(value))
-    monkeypatch.setattr(hierarchy, "_PROC_SELF", tmp_path)
+    monkeypatch.setattr(cgroups, "_PROC_SELF", tmp_path)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(16)))
 
 
@@ -53,8 +55,18 @@ def test_the_limits_of_an_ancestor_cgroup_apply(wanted_slots):
 
 
 @pytest.mark.usefixtures("pod")
+def test_a_gateway_has_no_more_streams_than_fit_into_an_ancestor_cgroup(monkeypatch):
+    """uWSGI allocates memory for each in advance, out of the reserve of a standalone server."""
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (1 << 20, 1 << 20))
+    for name in ("_cgroup_memory_limit", "_measure_stream_resources"):  # bypass their caches
+        monkeypatch.setattr(config, name, getattr(config, name).__wrapped__)
+
+    assert GatewaySettings(processes=1).max_streams == 2048
+
+
+@pytest.mark.usefixtures("pod")
 def test_the_page_cache_counts_as_available():
-    assert hierarchy.read_available_memory() == 100 * MIB
+    assert cgroups.read_available_memory() == 100 * MIB
 
 
 @pytest.mark.parametrize(

@@ -12,11 +12,11 @@ import os
 import re
 import subprocess
 import threading
-from collections.abc import Iterator
 from itertools import takewhile
 from pathlib import Path, PurePosixPath
 
 from accord.ports.clock import Clock
+from accord.system.cgroups import find_mount, find_own_cgroup, read_if_exists
 
 CGROUP_PREFIX = "accord-"
 _LEAF_NAME = f"{CGROUP_PREFIX}main"
@@ -30,8 +30,6 @@ _SYSTEMD_TIMEOUT_SECONDS = 30.0
 _MAX_ENABLE_ATTEMPTS = 200
 _RETRY_SECONDS = 0.002
 _DELEGATION_LOCK = threading.Lock()
-_PROC_SELF = Path("/proc/self")
-_MEMINFO_PATH = Path("/proc/meminfo")
 
 
 class CgroupUnavailable(Exception):
@@ -40,10 +38,10 @@ class CgroupUnavailable(Exception):
 
 def find_v1_base(controller: str, proc_mounts: str, proc_cgroup: str) -> Path:
     """Return this process's cgroup for the controller if it is writable, otherwise the root cgroup."""
-    mount = _find_mount("cgroup", controller, proc_mounts)
+    mount = find_mount("cgroup", controller, proc_mounts)
     if mount is None:
         raise CgroupUnavailable(f"the cgroup v1 controller {controller} is not mounted")
-    for base in (mount / _find_own_cgroup(controller, proc_cgroup), mount):
+    for base in (mount / find_own_cgroup(controller, proc_cgroup), mount):
         if _can_create_cgroup(base):
             return base
     raise CgroupUnavailable(f"this user cannot create cgroups in {mount}")
@@ -55,7 +53,7 @@ def acquire_v2_base(clock: Clock) -> Path:
     If this process's cgroup is not delegated, this process alone moves to a new systemd scope. Later calls,
     also in its child processes, return the same cgroup without asking systemd.
     """
-    mount = _find_mount("cgroup2", "", Path("/proc/self/mounts").read_text())
+    mount = find_mount("cgroup2", "", Path("/proc/self/mounts").read_text())
     if mount is None:
         raise CgroupUnavailable("cgroup v2 is not mounted")
 
@@ -190,7 +188,7 @@ def _check_no_limit_is_escaped(mount: Path, own: PurePosixPath, destination: Pur
         if destination.is_relative_to(cgroup):
             return
         for name in ("memory.max", "memory.high", "cpu.max", "cpuset.cpus"):
-            if _read_if_exists(mount / cgroup / name).partition(" ")[0] not in ("", "max"):
+            if read_if_exists(mount / cgroup / name).partition(" ")[0] not in ("", "max"):
                 raise CgroupUnavailable(f"it would escape the limit {name} of {cgroup.name}")
 
 
@@ -243,68 +241,6 @@ def _pause(clock: Clock) -> None:
 # -- this process ----------------------------------------------------------------------------
 
 
-def read_memory_limits() -> Iterator[int]:
-    """Yield the memory limits, in bytes, of this process's cgroup and its ancestors."""
-    return (limit for _, limit in _list_memory_limits())
-
-
-def _list_memory_limits() -> Iterator[tuple[Path, int]]:
-    for cgroup in _list_own_cgroups("memory"):
-        for name in ("memory.max", "memory.limit_in_bytes"):
-            if (value := _read_if_exists(cgroup / name)).isdigit():
-                yield cgroup, int(value)
-
-
-def read_cpu_quotas() -> Iterator[float]:
-    """Yield the CPU quotas, in CPUs, of this process's cgroup and its ancestors."""
-    for cgroup in _list_own_cgroups("cpu"):
-        quota, period = _read_if_exists(cgroup / "cpu.max").split() or (
-            _read_if_exists(cgroup / name) for name in ("cpu.cfs_quota_us", "cpu.cfs_period_us")
-        )
-        if quota.isdigit():  # "max" or -1 if there is none
-            yield int(quota) / int(period)
-
-
-def read_available_memory() -> int:
-    """Return the bytes that can be allocated until the machine or one of this process's cgroups runs out."""
-    machine = _read_counters(_MEMINFO_PATH)
-    available = [machine.get("MemAvailable:", machine["MemTotal:"]) << 10]
-    for cgroup, limit in _list_memory_limits():
-        if limit < machine["MemTotal:"] << 10:
-            used = _read_if_exists(cgroup / "memory.current") or _read_if_exists(
-                cgroup / "memory.usage_in_bytes"
-            )
-            stat = _read_counters(cgroup / "memory.stat")
-            # The page cache can be reclaimed. In v1, only the "total" counters include child cgroups.
-            cached = sum(
-                stat.get(f"total_{name}", stat.get(name, 0))
-                for name in ("active_file", "inactive_file")
-            )
-            available.append(limit - int(used or 0) + cached)
-    return min(available)
-
-
-def _list_own_cgroups(controller: str) -> Iterator[Path]:
-    """Yield the directories of this process's cgroup and its visible ancestors, in v2 and in v1."""
-    mounts, cgroups = (_read_if_exists(_PROC_SELF / name) for name in ("mounts", "cgroup"))
-    for fs_type, name in (("cgroup2", ""), ("cgroup", controller)):
-        if mount := _find_mount(fs_type, name, mounts):
-            own = _find_own_cgroup(name, cgroups)
-            yield from (mount / cgroup for cgroup in (own, *own.parents))
-
-
-def _read_counters(path: Path) -> dict[str, int]:
-    rows = map(str.split, _read_if_exists(path).splitlines())
-    return {row[0]: int(row[1]) for row in rows}
-
-
-def _read_if_exists(path: Path) -> str:
-    try:
-        return path.read_text().strip()
-    except (FileNotFoundError, PermissionError):
-        return ""
-
-
 def _can_create_cgroup(base: Path) -> bool:
     """Return whether a cgroup can be created under ``base``.
 
@@ -319,25 +255,8 @@ def _can_create_cgroup(base: Path) -> bool:
     return True
 
 
-def _find_mount(fs_type: str, controller: str, proc_mounts: str) -> Path | None:
-    for line in proc_mounts.splitlines():
-        fields = line.split(" ")
-        if fields[2] == fs_type and (not controller or controller in fields[3].split(",")):
-            return Path(fields[1])
-    return None
-
-
 def _read_own_v2_cgroup() -> PurePosixPath:
-    return _find_own_cgroup("", Path("/proc/self/cgroup").read_text())
-
-
-def _find_own_cgroup(controller: str, proc_cgroup: str) -> PurePosixPath:
-    """Return this process's cgroup, relative to the mount. The controller of v2 is the empty string."""
-    for line in proc_cgroup.splitlines():
-        _, controllers, path = line.split(":", 2)
-        if controller in controllers.split(","):
-            return PurePosixPath(path.lstrip("/"))
-    return PurePosixPath()
+    return find_own_cgroup("", Path("/proc/self/cgroup").read_text())
 
 
 def unique_process_name() -> str:

@@ -20,9 +20,9 @@ import msgspec
 
 from accord.core.model.limits import Limits
 from accord.sandbox.accounting.base import Account, Meter, UsageSample, UsageTotal, WriteCounter
-from accord.sandbox.accounting.hierarchy import read_available_memory
 from accord.sandbox.guest.process_tree import descendants
 from accord.sandbox.uids import act_as_owner
+from accord.system.cgroups import read_available_memory
 
 _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 _PRIVATE_MEMORY_FIELDS = ("RssAnon", "VmSwap", "VmPTE")

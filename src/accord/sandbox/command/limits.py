@@ -18,7 +18,6 @@ from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, MemoryBudget
 from accord.sandbox.accounting.base import Meter, UsageTotal
 from accord.sandbox.accounting.disk import INODE_OVERHEAD_BYTES, DiskUsage
-from accord.sandbox.accounting.hierarchy import read_available_memory
 from accord.sandbox.accounting.pauses import PauseMeter
 from accord.sandbox.accounting.procfs import kill_descendants
 from accord.sandbox.accounting.supervisor import SupervisorMeter
@@ -28,6 +27,7 @@ from accord.sandbox.command.program import FLUSH_SIGNAL, Program
 from accord.sandbox.command.protocol import DoneFrame, ask_largest_file_size
 from accord.sandbox.command.watchdog import Watchdog
 from accord.sandbox.launch.bwrap import StartedSandbox
+from accord.system.cgroups import read_available_memory
 
 _POLL_INTERVAL_SECONDS = 0.02
 """The maximum delay before a killed program's timeout is noticed."""
