@@ -11,16 +11,18 @@ from xml.etree import ElementTree as ET
 from tests.support.paths import ROOT
 from tests.support.requirements import require, skip_missing_dependency
 
+TIMEOUT_SECONDS = 6000
+"""A machine needs up to 15 minutes of CPU time, and gets little of it beside the tests of Kubernetes."""
 _DOWNLOAD_FAILED = 126
 
 
-def run_in_machine(out: Path, *command: str, timeout_seconds: int = 1200) -> None:
+def run_in_machine(out: Path, *command: str) -> None:
     """Boot the machine with ``out`` as its /out, and assert that the command succeeds there."""
     require("x86-64", "apt-get")
     require(Path("/usr/lib/systemd/user/dbus.socket"))
     compileall.compile_dir(ROOT / "src", quiet=2)
     argv = [str(Path(__file__).with_name("boot.sh")), str(ROOT), *command]
-    env = {**os.environ, "VM_OUT": str(out), "VM_SECONDS": str(timeout_seconds)}
+    env = {**os.environ, "VM_OUT": str(out), "VM_SECONDS": str(TIMEOUT_SECONDS)}
     process = subprocess.run(argv, env=env, capture_output=True, text=True, errors="replace")
     if process.returncode == _DOWNLOAD_FAILED:
         skip_missing_dependency(f"Cannot download QEMU. Run apt-get update. {process.stderr}")

@@ -6,13 +6,11 @@ import subprocess
 
 import pytest
 
-from tests.release.vm.machine import list_passed_tests, run_in_machine
+from tests.release.vm.machine import TIMEOUT_SECONDS, list_passed_tests, run_in_machine
 from tests.support.requirements import require
 from tests.support.suites.sandbox_suite import PROMISES
 
-_TIMEOUT_SECONDS = 3000
-
-pytestmark = pytest.mark.timeout(_TIMEOUT_SECONDS + 300)
+pytestmark = pytest.mark.timeout(TIMEOUT_SECONDS + 300)
 
 _SCRIPT = """
 # The project and its Python may be in a home directory.
@@ -35,7 +33,7 @@ def test_attacks_fail_and_the_contract_holds_on_linux_6_1(uid, tmp_path):
     if "linux-image-6.1.0-" not in kernels:
         pytest.skip("This test needs the packages of Debian 12.")
     command = ("bash", "-c", _SCRIPT, "bash", str(uid))
-    run_in_machine(tmp_path, *command, timeout_seconds=_TIMEOUT_SECONDS)
+    run_in_machine(tmp_path, *command)
     passed = list_passed_tests(tmp_path / "report.xml")
     assert "test_every_self_test_attack_is_blocked[2]" in passed
     assert len(passed) > len(PROMISES)
