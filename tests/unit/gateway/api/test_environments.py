@@ -12,7 +12,9 @@ from werkzeug.test import TestResponse as Response
 from accord.core.model.ids import UserName
 from accord.core.model.user import Role
 from accord.judicator.handlers import environments
+from accord.judicator.records.storage_quota import MAX_RESCAN_PAUSE_SECONDS
 from tests.support.site import Site
+from tests.support.waiting import poll_until
 from tests.unit.apps.problems.catalog.test_api import put_problem, submit
 
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar+gzip"
@@ -95,7 +97,11 @@ def test_large_environments_are_paged_charged_and_limited(
     puts = [auth_site.call("PUT", f"{path}/{name}", json=body, token=token) for name in "vwxyz"]
     assert [response.status_code for response in puts] == [200] * 4 + [422]
     assert environments.environment_bytes(auth_site.store)[UserName("ada")] > 150_000
-    assert auth_site.judicator.storage("ada").users[0].used > 150_000
+    # A measurement drops the recent charges, and they count again after the next scan.
+    poll_until(
+        lambda: auth_site.judicator.storage("ada").users[0].used > 150_000,
+        2 * MAX_RESCAN_PAUSE_SECONDS,
+    )
 
     def read(query: str) -> tuple[list[str], str | None]:
         page = auth_site.get(f"{path}?{query}", token=token).json or {}
