@@ -124,8 +124,13 @@ test: lint bwrap ## Run lint, and the tests of test-unit and test-core
 test-gate: $(DEV) $(VENV)/.clients programs $(EDITOR) ## Run the other integration and e2e tests, third-party clients and one cluster
 	$(PYTEST) tests/integration tests/e2e tests/system $(addprefix --deselect ,$(CORE_TESTS))
 
+# The training run on Kubernetes keeps all cores busy, so other tests would time out beside it.
+KUBERNETES_DIRS = $(filter kubernetes%,$(patsubst .,kubernetes,$(DIRS)))
+OTHER_DIRS = $(filter-out kubernetes%,$(DIRS))
+
 test-release: $(RELEASE) programs website ## Run the slow tests, or some of their directories: DIRS="faults vm"
-	$(PYTEST) $(addprefix tests/release/,$(DIRS))
+	$(if $(OTHER_DIRS),$(PYTEST) --ignore tests/release/kubernetes $(addprefix tests/release/,$(OTHER_DIRS)))
+	$(if $(KUBERNETES_DIRS),$(PYTEST) $(addprefix tests/release/,$(KUBERNETES_DIRS)))
 
 coverage: $(GROUP)unit $(GROUP)coverage ## Print the branch coverage of the unit tests
 	$(PYTEST) tests/unit --cov --timeout 600

@@ -11,8 +11,8 @@ from xml.etree import ElementTree as ET
 from tests.support.paths import ROOT
 from tests.support.requirements import require, skip_missing_dependency
 
-TIMEOUT_SECONDS = 6000
-"""A machine needs up to 15 minutes of CPU time, and gets little of it beside the tests of Kubernetes."""
+TIMEOUT_SECONDS = 3000
+"""A machine needs up to 15 minutes of CPU time, and shares the cores with other tests."""
 _DOWNLOAD_FAILED = 126
 
 
