@@ -18,6 +18,9 @@ from tests.support.running_server import RunningServer
 from tests.support.unprivileged import UID, find_python, install_server
 from tests.support.waiting import poll_until
 
+# Each test links and deletes every installed package, which takes minutes on a busy machine.
+pytestmark = pytest.mark.timeout(420)
+
 AUTOGRADER = """#!/bin/sh
 nslookup localhost
 dd if=/dev/zero of=/dev/null bs=99M
