@@ -36,6 +36,9 @@ _GROUPS = {
     "faults/test_etcd_nodes.py": "servers",
     "faults/test_mongodb.py": "servers",
     "stores/test_mongodb_failover.py": "servers",
+    # Groups start before single files. If these long files start last, the other workers idle.
+    "languages/test_install.py": "toolchains",
+    "grader/test_trainers.py": "trainers",
 }
 """Files of a group run one after the other. So the image is built once, and the clusters that run
 on the host never compete for two cores, where their elections would time out. Other files go to any worker.
