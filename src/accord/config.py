@@ -357,7 +357,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     processes: int = 0
     """The number of worker processes. 0 means one per four cores, at most eight, and at most one
-    per 512 MiB of a container's memory limit.
+    per 512 MiB of the memory limit of a container or a systemd unit.
     """
     concurrency: int = 500
     """The maximum number of concurrent requests per process. With tokens, one user can keep a fifth of
