@@ -29,7 +29,7 @@ from accord.sandbox.disk_budget import BoundedDirectory, DiskBudget, Measurement
 from accord.sandbox.guest.file_trees import MIN_ENTRY_BYTES, DeletedFiles, measure_tree
 from accord.sandbox.uids import can_mount
 from accord.sandbox.volume import Volume, can_create_volumes
-from accord.system import disk
+from accord.system import disk, proc_self
 
 FILES_DIR_NAME = "files"
 FULL_DISK_MESSAGE = "The executor's disk was almost full. Free some space."
@@ -64,7 +64,7 @@ def is_usable_disk(directory: Path) -> bool:
     with _open_directory(directory) as fd:
         fields = Path(f"/proc/self/fdinfo/{fd}").read_text(encoding="ascii").split()
     mount_id = fields[fields.index("mnt_id:") + 1]
-    for line in Path("/proc/self/mountinfo").read_text("utf-8", "replace").splitlines():
+    for line in proc_self.read_rows("mountinfo"):
         if line.split()[0] == mount_id:
             is_local = line.partition(" - ")[2].split()[0] in _LOCAL_FILE_SYSTEMS
             return is_local and count_task_bytes(directory) >= _MIN_FREE_BYTES

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePosixPath
 
-_PROC_SELF = Path("/proc/self")
+from accord.system import proc_self
+
 _MEMINFO_PATH = Path("/proc/meminfo")
 
 
@@ -52,7 +53,8 @@ def read_available_memory() -> int:
 
 def _list_own_cgroups(controller: str) -> Iterator[Path]:
     """Yield the directories of this process's cgroup and its visible ancestors, in v2 and in v1."""
-    mounts, cgroups = (read_if_exists(_PROC_SELF / name) for name in ("mounts", "cgroup"))
+    mounts = proc_self.read_rows("mounts")
+    cgroups = proc_self.read_rows("cgroup")
     for fs_type, name in (("cgroup2", ""), ("cgroup", controller)):
         if mount := find_mount(fs_type, name, mounts):
             own = find_own_cgroup(name, cgroups)
@@ -72,18 +74,18 @@ def read_if_exists(path: Path) -> str:
         return ""
 
 
-def find_mount(fs_type: str, controller: str, proc_mounts: str) -> Path | None:
+def find_mount(fs_type: str, controller: str, proc_mounts: Sequence[str]) -> Path | None:
     """Return where a cgroup hierarchy is mounted. The controller of v2 is the empty string."""
-    for line in proc_mounts.splitlines():
+    for line in proc_mounts:
         fields = line.split(" ")
         if fields[2] == fs_type and (not controller or controller in fields[3].split(",")):
             return Path(fields[1])
     return None
 
 
-def find_own_cgroup(controller: str, proc_cgroup: str) -> PurePosixPath:
+def find_own_cgroup(controller: str, proc_cgroup: Sequence[str]) -> PurePosixPath:
     """Return this process's cgroup, relative to the mount. The controller of v2 is the empty string."""
-    for line in proc_cgroup.splitlines():
+    for line in proc_cgroup:
         _, controllers, path = line.split(":", 2)
         if controller in controllers.split(","):
             return PurePosixPath(path.lstrip("/"))

@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
 from accord.sandbox.accounting import cgroup, hierarchy
+from accord.system import proc_self
 from accord.system.clock import SystemClock
 from tests.integration.sandbox import test_backends
 from tests.integration.sandbox.test_backends import make_provider, probe_isolation
@@ -116,11 +116,9 @@ for path in ("own", {str(protected)!r}):
 
 @pytest.mark.requires("root")
 def test_missing_cpu_controller_is_reported():
-    mounts = Path("/proc/self/mounts").read_text()
-    without = "\n".join(
-        line for line in mounts.splitlines() if "cpu" not in line.split(" ")[3].split(",")
-    )
-    own = Path("/proc/self/cgroup").read_text()
+    mounts = proc_self.read_rows("mounts")
+    without = [line for line in mounts if "cpu" not in line.split(" ")[3].split(",")]
+    own = proc_self.read_rows("cgroup")
     try:
         groups = cgroup.CgroupV1(SystemClock(), without, own)
     except hierarchy.CgroupUnavailable as error:

@@ -11,8 +11,10 @@ from accord import config
 from accord.config import ExecutorSettings, GatewaySettings, Settings
 from accord.core.model.limits import MIB
 from accord.executor.capacity import divide_capacity, measure_capacity
-from accord.system import cgroups
+from accord.system import cgroups, proc_self
 
+UNRELATED_MOUNT = b"share /mnt/caf\xe9\rshare fuse rw 0 0\n"
+"""Its name is not UTF-8, and has a line break that the kernel does not escape."""
 V1_MOUNTS = "cgroup {0}/cpu cgroup rw,cpu,cpuacct 0 0\ncgroup {0}/memory cgroup rw,memory 0 0"
 V1 = {
     "cgroup": "2:cpu,cpuacct:/pod/box\n1:memory:/pod/box",
@@ -40,10 +42,11 @@ V2 = {
 def pod(request, tmp_path, monkeypatch):
     """A container on a machine with 16 CPUs, in a pod with 3.5 CPUs and 2 GiB."""
     mounts, files = request.param
-    for name, value in {**files, "mounts": mounts.format(tmp_path)}.items():
+    for name, value in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(str(value))
-    monkeypatch.setattr(cgroups, "_PROC_SELF", tmp_path)
+    (tmp_path / "mounts").write_bytes(UNRELATED_MOUNT + mounts.format(tmp_path).encode())
+    monkeypatch.setattr(proc_self, "_PROC_SELF", tmp_path)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(16)))
 
 

@@ -27,6 +27,7 @@ from accord.sandbox.accounting.hierarchy import (
     process_start_time,
     unique_process_name,
 )
+from accord.system import proc_self
 
 _MEMORY_SLACK_BYTES = 64 * MIB
 """Headroom for files that exceed the disk limit before the next sample notices."""
@@ -186,7 +187,9 @@ class CgroupV1(CgroupManager):
     level = "bwrap+cgv1"
     fallback_reason = "this machine uses cgroup v1"
 
-    def __init__(self, clock: Clock, proc_mounts: str, proc_cgroup: str) -> None:
+    def __init__(
+        self, clock: Clock, proc_mounts: Sequence[str], proc_cgroup: Sequence[str]
+    ) -> None:
         bases = [
             find_v1_base(controller, proc_mounts, proc_cgroup) for controller in _V1_CONTROLLERS
         ]
@@ -504,9 +507,7 @@ class _V2Account(_CgroupAccount):
 
 def open_v1(clock: Clock) -> CgroupV1:
     """Set up cgroup v1 accounting. Raises CgroupUnavailable."""
-    return CgroupV1(
-        clock, Path("/proc/self/mounts").read_text(), Path("/proc/self/cgroup").read_text()
-    )
+    return CgroupV1(clock, proc_self.read_rows("mounts"), proc_self.read_rows("cgroup"))
 
 
 def open_v2(clock: Clock) -> CgroupV2:

@@ -15,6 +15,7 @@ from accord.ports.clock import Clock
 from accord.sandbox.accounting.base import Accounting
 from accord.sandbox.accounting.cgroup import CgroupManager, CgroupV1
 from accord.sandbox.accounting.hierarchy import CgroupUnavailable, find_v1_base
+from accord.system import proc_self
 
 _CPU_PERIOD_MICROSECONDS = 100_000
 _MAX_WEIGHED_TASKS = 100
@@ -27,9 +28,9 @@ def open_container_cgroups(accounting: Accounting, clock: Clock) -> CgroupManage
     None if tasks have no cgroups.
     """
     if isinstance(accounting, CgroupV1):
-        mounts = Path("/proc/self/mounts").read_text()
+        mounts = proc_self.read_rows("mounts")
         with contextlib.suppress(CgroupUnavailable):  # containers then cannot be frozen
-            freezer = find_v1_base("freezer", mounts, Path("/proc/self/cgroup").read_text())
+            freezer = find_v1_base("freezer", mounts, proc_self.read_rows("cgroup"))
             return CgroupManager(clock, [freezer, *accounting.bases])
     return accounting if isinstance(accounting, CgroupManager) else None
 

@@ -12,10 +12,12 @@ import os
 import re
 import subprocess
 import threading
+from collections.abc import Sequence
 from itertools import takewhile
 from pathlib import Path, PurePosixPath
 
 from accord.ports.clock import Clock
+from accord.system import proc_self
 from accord.system.cgroups import find_mount, find_own_cgroup, read_if_exists
 
 CGROUP_PREFIX = "accord-"
@@ -36,7 +38,7 @@ class CgroupUnavailable(Exception):
     """This cgroup version cannot be used on this machine. The message gives the reason."""
 
 
-def find_v1_base(controller: str, proc_mounts: str, proc_cgroup: str) -> Path:
+def find_v1_base(controller: str, proc_mounts: Sequence[str], proc_cgroup: Sequence[str]) -> Path:
     """Return this process's cgroup for the controller if it is writable, otherwise the root cgroup."""
     mount = find_mount("cgroup", controller, proc_mounts)
     if mount is None:
@@ -53,7 +55,7 @@ def acquire_v2_base(clock: Clock) -> Path:
     If this process's cgroup is not delegated, this process alone moves to a new systemd scope. Later calls,
     also in its child processes, return the same cgroup without asking systemd.
     """
-    mount = find_mount("cgroup2", "", Path("/proc/self/mounts").read_text())
+    mount = find_mount("cgroup2", "", proc_self.read_rows("mounts"))
     if mount is None:
         raise CgroupUnavailable("cgroup v2 is not mounted")
 
@@ -256,7 +258,7 @@ def _can_create_cgroup(base: Path) -> bool:
 
 
 def _read_own_v2_cgroup() -> PurePosixPath:
-    return find_own_cgroup("", Path("/proc/self/cgroup").read_text())
+    return find_own_cgroup("", proc_self.read_rows("cgroup"))
 
 
 def unique_process_name() -> str:

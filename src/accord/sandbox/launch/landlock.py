@@ -37,6 +37,7 @@ from accord.sandbox.launch.mounts import (
     runtime_files,
     validate_mount,
 )
+from accord.system import proc_self
 from accord.system.syscall_numbers import SYSCALL_NUMBERS
 
 _LANDLOCK_CREATE_RULESET_VERSION = 1
@@ -115,7 +116,7 @@ class LandlockLauncher:
             spawner.switches_uids and is_world_readable(self.interpreter) and _can_share_pipes()
         )
 
-        mountinfo = Path("/proc/self/mountinfo").read_text()
+        mountinfo = proc_self.read_rows("mountinfo")
         groups = () if self.switches_uid else (os.getegid(), *os.getgroups())
         if not unconfined and _proc_hides_processes(mountinfo, groups):
             # The monitor could neither count nor kill a process that is not dumpable.
@@ -300,23 +301,23 @@ def _is_shared_temp_dir(path: str) -> bool:
     )
 
 
-def _describe_file_system(path: str, mountinfo: str) -> tuple[str, list[str]]:
+def _describe_file_system(path: str, mountinfo: Sequence[str]) -> tuple[str, list[str]]:
     """Return the type and the options of a path's file system. Both are empty if it is not listed."""
     st_dev = Path(path).stat().st_dev
     device = f"{os.major(st_dev)}:{os.minor(st_dev)}"
-    for line in mountinfo.splitlines():
+    for line in mountinfo:
         mount, _, file_system = line.partition(" - ")
         if mount.split()[2] == device:
-            fields = file_system.split()
+            fields = file_system.split(" ")
             return fields[0], fields[-1].split(",")
     return "", []
 
 
-def _is_tmpfs(path: str, mountinfo: str) -> bool:
+def _is_tmpfs(path: str, mountinfo: Sequence[str]) -> bool:
     return _describe_file_system(path, mountinfo)[0] == "tmpfs"
 
 
-def _proc_hides_processes(mountinfo: str, groups: Sequence[int]) -> bool:
+def _proc_hides_processes(mountinfo: Sequence[str], groups: Sequence[int]) -> bool:
     """Return whether /proc hides some processes from a member of these groups."""
     _, options = _describe_file_system("/proc", mountinfo)
     values = dict(option.split("=", 1) for option in options if "=" in option)
