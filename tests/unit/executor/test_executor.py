@@ -109,8 +109,12 @@ def test_many_tasks_each_run_once(cluster):
 
 
 def add_latency(report: Report, orders: ReportResponse) -> ReportResponse:
-    """Make the response look as if the round trip took one second."""
-    return msgspec.structs.replace(orders, held_seconds=orders.held_seconds - 1.0)
+    """Make the response look as if the round trip took a minute.
+
+    A run counts as short for two round trips, and a prefetched task waits for four. So neither
+    period ends during a test, even on a busy machine.
+    """
+    return msgspec.structs.replace(orders, held_seconds=orders.held_seconds - 60.0)
 
 
 def test_short_runs_are_assigned_and_reported_in_groups(cluster):
