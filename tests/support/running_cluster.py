@@ -14,7 +14,7 @@ from pathlib import Path
 
 import psutil
 
-from accord.boot.process_tree import list_processes
+from accord.boot.process_tree import list_processes, wait_for_processes
 from accord.cli.admin.local_cluster import LocalCluster
 from tests.support.running_server import GatewayClient, clean_env
 from tests.support.waiting import poll_until
@@ -144,7 +144,7 @@ class RunningCluster(GatewayClient):
         try:
             if self.directory.exists():
                 self.accord("down")
-            _, survivors = psutil.wait_procs(node_processes, timeout=10.0)
+            survivors = wait_for_processes(node_processes, timeout=10.0)
             assert not survivors, f"still there: {survivors}"
         finally:
             for process in node_processes:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import psutil
 
 from accord.boot.data_dir import LocalNode
+from accord.system.syscalls import THREAD_ID_ERRORS
 
 
 def list_processes(node: LocalNode, service: str = "boot") -> list[psutil.Process]:
@@ -19,3 +22,21 @@ def list_processes(node: LocalNode, service: str = "boot") -> list[psutil.Proces
         return [root, *root.children(recursive=True)]
     except psutil.NoSuchProcess:
         return []
+
+
+def wait_for_processes(processes: Iterable[psutil.Process], timeout: float) -> list[psutil.Process]:
+    """Wait up to ``timeout`` seconds for each process to exit, and return those that did not.
+
+    ``psutil.wait_procs`` raises OSError if a thread has reused one of the pids.
+    """
+    survivors = []
+    for process in processes:
+        try:
+            process.wait(timeout)
+        except psutil.TimeoutExpired:
+            if process.is_running():  # false if another process has reused the pid
+                survivors.append(process)
+        except OSError as error:
+            if error.errno not in THREAD_ID_ERRORS:
+                raise
+    return survivors

@@ -43,6 +43,8 @@ _MOUNT_ATTR_IDMAP = 0x10_0000
 _MOUNT_ATTR_NOSUID = 2
 _MOUNT_ATTR_NODEV = 4
 _AT_RECURSIVE = 0x8000
+THREAD_ID_ERRORS = (errno.ENOENT, errno.EINVAL)
+"""``pidfd_open(2)`` fails with one of these, depending on the kernel, if a thread has reused the pid."""
 _UNAVAILABLE_CALL_ERRORS = (errno.ENOSYS, errno.EPERM)
 """The seccomp filters of older container engines return EPERM for calls that they do not know."""
 _EXIT_POLL_MS = 5
@@ -91,6 +93,8 @@ def pidfd_open(pid: int) -> int:
     try:
         return _syscall(SYSCALL_NUMBERS["pidfd_open"], pid, 0)
     except OSError as error:
+        if error.errno in THREAD_ID_ERRORS:
+            raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH)) from error
         if error.errno not in _UNAVAILABLE_CALL_ERRORS:
             raise
     try:

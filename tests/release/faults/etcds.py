@@ -14,6 +14,7 @@ import psutil
 
 from accord.boot import etcd
 from accord.boot.child_server import ServerProcess
+from accord.boot.process_tree import wait_for_processes
 from accord.cli.admin.launcher import find_free_ports
 from accord.config import Settings, dump, load
 from accord.core.model.errors import Unavailable
@@ -81,7 +82,7 @@ class Node:
         assert self._server
         children = self.process.children()
         self._server.kill()
-        psutil.wait_procs(children, timeout=10)
+        wait_for_processes(children, timeout=10)
 
     def stop(self) -> None:
         """As Boot does."""

@@ -17,6 +17,7 @@ from pymongo.errors import ConfigurationError
 from accord.boot import mongodb
 from accord.boot.mongodb import MongodLocation
 from accord.boot.process import BOOT_PID_ENV_VAR
+from accord.boot.process_tree import wait_for_processes
 from accord.cli.admin.launcher import find_free_ports
 from accord.config import Settings, load
 from accord.core.model.errors import AccordError
@@ -116,7 +117,7 @@ class MongodbNode:
         )
         self.process.send_signal(number)
         code = self.process.wait(TIMEOUT_SECONDS)
-        assert not psutil.wait_procs(children, TIMEOUT_SECONDS)[1], "mongod outlives its service"
+        assert not wait_for_processes(children, TIMEOUT_SECONDS), "mongod outlives its service"
         return code
 
     def log_entries(self, action: str) -> list[dict[str, Any]]:

@@ -28,7 +28,7 @@ from accord.boot.data_dir import (
     make_private_dir,
 )
 from accord.boot.health import ask_judicator
-from accord.boot.process_tree import list_processes
+from accord.boot.process_tree import list_processes, wait_for_processes
 from accord.boot.services import SERVICES_BY_ROLE, with_node_defaults
 from accord.cli.admin.launcher import check_port_available, find_free_ports
 from accord.cli.admin.log_viewer import LogReader
@@ -413,7 +413,7 @@ class LocalCluster:
         for process in victims:  # parent first, so that it cannot restart its children
             with contextlib.suppress(psutil.NoSuchProcess):
                 process.kill()
-        psutil.wait_procs(victims, timeout=10.0)
+        wait_for_processes(victims, timeout=10.0)
         self._reap()
         return len(victims)
 
