@@ -70,6 +70,9 @@ class EtcdServer:
         os.kill(self._server.pid, number)
         if number is signal.SIGKILL:
             self._server.kill()
+        elif number is signal.SIGSTOP:
+            # Its other threads keep responding until the thread that got the signal is scheduled.
+            os.waitid(os.P_PID, self._server.pid, os.WSTOPPED)
 
     def stop(self) -> None:
         self._server.kill()

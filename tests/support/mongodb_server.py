@@ -76,6 +76,9 @@ class Mongod:
         self._process.send_signal(number)
         if number is signal.SIGKILL:
             self._process.wait()
+        elif number is signal.SIGSTOP:
+            # Its other threads keep responding until the thread that got the signal is scheduled.
+            os.waitid(os.P_PID, self._process.pid, os.WSTOPPED)
 
     def recover(self, fault: signal.Signals) -> None:
         """Restart or resume the member after this fault."""
