@@ -783,6 +783,14 @@ def test_the_backend_is_rejected_if_proc_hides_processes(options, is_rejected):
     assert (b"hidepid" in subprocess.check_output(argv)) == is_rejected
 
 
+@pytest.mark.requires("root", "mounts")
+def test_the_backend_is_rejected_if_the_mount_table_is_unreadable():
+    """It cannot tell then whether /proc hides processes."""
+    script = 'mount -t tmpfs tmpfs /proc && exec "$@"'
+    argv = ["unshare", "--mount", "sh", "-c", script, "sh", sys.executable, "-c", CREATE_LAUNCHER]
+    assert b"/proc/self/mountinfo" in subprocess.check_output(argv)
+
+
 # -- the simulation of whole process trees ---------------------------------------------------
 
 

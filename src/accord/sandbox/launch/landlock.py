@@ -117,6 +117,9 @@ class LandlockLauncher:
         )
 
         mountinfo = proc_self.read_rows("mountinfo")
+        if not mountinfo:
+            raise SandboxError("It needs to read /proc/self/mountinfo. Mount /proc.")
+
         groups = () if self.switches_uid else (os.getegid(), *os.getgroups())
         if not unconfined and _proc_hides_processes(mountinfo, groups):
             # The monitor could neither count nor kill a process that is not dumpable.
