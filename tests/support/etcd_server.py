@@ -72,7 +72,7 @@ class EtcdServer:
             self._server.kill()
         elif number is signal.SIGSTOP:
             # Its other threads keep responding until the thread that got the signal is scheduled.
-            os.waitid(os.P_PID, self._server.pid, os.WSTOPPED)
+            os.waitid(os.P_PID, self._server.pid, os.WSTOPPED | os.WNOWAIT)
 
     def stop(self) -> None:
         self._server.kill()

@@ -78,7 +78,7 @@ class Mongod:
             self._process.wait()
         elif number is signal.SIGSTOP:
             # Its other threads keep responding until the thread that got the signal is scheduled.
-            os.waitid(os.P_PID, self._process.pid, os.WSTOPPED)
+            os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WNOWAIT)
 
     def recover(self, fault: signal.Signals) -> None:
         """Restart or resume the member after this fault."""
