@@ -273,7 +273,7 @@ def pid_namespace() -> int:
 def process_start_time(pid: int) -> str | None:
     """Return a process's start time in ticks since boot, or None if it has exited."""
     try:
-        text = Path(f"/proc/{pid}/stat").read_text()
+        text = Path(f"/proc/{pid}/stat").read_text(errors="replace")  # its name may be any bytes
     except OSError:
         return None
     state, *fields = text.rpartition(")")[2].split()
