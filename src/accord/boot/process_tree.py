@@ -7,6 +7,8 @@ from collections.abc import Iterable
 import psutil
 
 from accord.boot.data_dir import LocalNode
+from accord.ports.clock import Clock
+from accord.system.clock import SystemClock
 from accord.system.syscalls import THREAD_ID_ERRORS
 
 
@@ -24,15 +26,18 @@ def list_processes(node: LocalNode, service: str = "boot") -> list[psutil.Proces
         return []
 
 
-def wait_for_processes(processes: Iterable[psutil.Process], timeout: float) -> list[psutil.Process]:
-    """Wait up to ``timeout`` seconds for each process to exit, and return those that did not.
+def wait_for_processes(
+    processes: Iterable[psutil.Process], timeout: float, clock: Clock = SystemClock()
+) -> list[psutil.Process]:
+    """Wait up to ``timeout`` seconds in total for the processes to exit, and return those that did not.
 
     ``psutil.wait_procs`` raises OSError if a thread has reused one of the pids.
     """
+    deadline = clock.monotonic() + timeout
     survivors = []
     for process in processes:
         try:
-            process.wait(timeout)
+            process.wait(max(deadline - clock.monotonic(), 0))
         except psutil.TimeoutExpired:
             if process.is_running():  # false if another process has reused the pid
                 survivors.append(process)
