@@ -1,13 +1,17 @@
 # Every target installs its dependencies into .venv, again whenever pyproject.toml or constraints.txt changes.
-# To use another interpreter: make PYTHON=python3.12 run
+# To choose the interpreter: make PYTHON=/opt/python/bin/python3 run
 
 PYTHON ?= python3
 VENV := .venv
 PY := $(VENV)/bin/python
 SHELL := bash
 .SHELLFLAGS := -o pipefail -c
-CHECK_PYTHON := $(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-  { echo 'Accord needs Python 3.11 or newer. Choose one: make PYTHON=python3.11 ...' >&2; exit 1; }
+# The Python of .python-version comes from conda-forge, unless the machine has it.
+PYTHON_VERSION := $(file < .python-version)
+FOUND_PYTHON := $(shell for name in $(PYTHON) python$(PYTHON_VERSION); do \
+  $$name --version 2>/dev/null | grep -qF ' $(PYTHON_VERSION).' && echo $$name && break; done)
+DOWNLOADED_PYTHON := $(if $(FOUND_PYTHON),,$(VENV)/python)
+BASE_PYTHON := $(or $(FOUND_PYTHON),$(DOWNLOADED_PYTHON)/bin/python$(PYTHON_VERSION))
 INSTALL := $(PY) -m pip install --disable-pip-version-check -c constraints.txt
 # Shows pip's progress as one dot per package. Its errors go to stderr, and are not affected.
 PROGRESS := { printf '  collecting packages '; while read -r line; do case $$line in \
@@ -26,13 +30,13 @@ DOCS_SOURCES := $(shell find docs src/accord/client src/accord/futures src/accor
 WEBSITE := $(VENV)/website
 WEBSITE_TOOLS := $(WEBSITE)/tools/.installed
 WEBSITE_PY := PYTHONPATH=src $(WEBSITE)/tools/bin/python
-# Node comes from conda-forge, unless the machine has npm and Node 18 or newer.
-HAS_NODE := $(shell command -v npm >/dev/null && node --version 2>/dev/null | awk -F '[v.]' '$$2 >= 18')
+# Node comes from conda-forge, unless the machine has npm and Node 26 or newer.
+HAS_NODE := $(shell command -v npm >/dev/null && node --version 2>/dev/null | awk -F '[v.]' '$$2 >= 26')
 NODE := $(if $(HAS_NODE),,$(WEBSITE)/node)
 # Unlike pip, Node ignores the certificates that the system or SSL_CERT_FILE adds, such as a proxy's.
 NPM := $(if $(NODE),PATH="$(abspath $(NODE))/bin:$$PATH" NODE_USE_SYSTEM_CA=1 )npm --loglevel=error --no-audit --no-fund --no-update-notifier
 # Draws the diagrams of the documentation.
-MERMAID_VERSION := 11.17.2
+MERMAID_VERSION := 13.0.0
 MERMAID := $(WEBSITE)/mermaid-$(MERMAID_VERSION).js
 RELEASE := $(DEV) $(VENV)/.clients $(GROUP)release $(GROUP)dist
 # What make test runs beside the unit tests, and make test-gate leaves out.
@@ -65,8 +69,7 @@ help: ## List the targets
 setup: installed ## Create .venv with the runtime dependencies, and build the website
 	@echo 'Accord is ready. Run a program: $(VENV)/bin/accord run FILE. Start the website: make run'
 
-installed:
-	@[ -e $(RUN) ] || $(CHECK_PYTHON)
+installed: | $(DOWNLOADED_PYTHON)
 	@$(CONCURRENTLY) runtime $(WEBSITE)/.tried
 
 runtime: bwrap $(NATIVE_INIT)
@@ -74,26 +77,35 @@ runtime: bwrap $(NATIVE_INIT)
 
 setup-dev: $(DEV) programs ## Add the development tools: linters, a browser driver, etcd, MongoDB
 
-$(RUN): pyproject.toml constraints.txt
+$(VENV)/python:
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo \
+	  'Accord needs Python $(PYTHON_VERSION), or Python 3.11 or newer to download it. Choose one: make PYTHON=...' >&2; exit 1; }
+	@echo 'Downloading Python $(PYTHON_VERSION) from conda-forge into $@ ...'
+	@$(PYTHON) -m venv --clear $@-installer
+	@$@-installer/bin/python -m pip install --disable-pip-version-check --quiet -c constraints.txt py-rattler
+	@PYTHONPATH=src $@-installer/bin/python -m accord.programs.conda_forge $@ '$(abspath $@)' '' 'python $(PYTHON_VERSION).*'
+	@rm -r $@-installer
+
+$(RUN): pyproject.toml constraints.txt .python-version | $(DOWNLOADED_PYTHON)
 	@echo 'Setting up $(VENV) with the runtime dependencies (160 MB, about a minute) ...'
-	@$(CHECK_PYTHON)
-	@$(PYTHON) -m venv $(VENV)
+	@# venv would keep the links to a previous Python.
+	@rm -f $(VENV)/bin/python*
+	@$(BASE_PYTHON) -m venv $(VENV)
 	@$(INSTALL) -e '.[server]' | $(PROGRESS)
 	@echo '  compiling'
 	@$(PY) -m compileall -q src
 	@touch $@
 
-# The pip that comes with Python 3.11 has no --group. Extras of accord are read from the installed checkout.
+# Extras of accord are read from the installed checkout.
 $(GROUP)%: $(RUN)
 	@echo 'Adding the dependency group "$*" to $(VENV) ...'
-	@$(PY) -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["dependency-groups"]["$*"], sep="\n")' > $@.txt
-	@$(INSTALL) -r $@.txt | $(PROGRESS)
-	@mv $@.txt $@ && touch $@
+	@$(INSTALL) --group $* | $(PROGRESS)
+	@touch $@
 
 # Installs that a group cannot express. Only verl's reward function is tested, which needs none of its gigabytes of
-# dependencies.
+# dependencies, and runs on a newer Python than they do.
 $(VENV)/.clients: $(GROUP)system
-	@$(INSTALL) --quiet --no-deps verl
+	@$(INSTALL) --quiet --no-deps --ignore-requires-python verl
 	@touch $@
 
 # These do nothing if the programs are there. Without bubblewrap, the server explains what it can still do.
@@ -166,9 +178,8 @@ $(WEBSITE)/.tried: $(EDITOR_SOURCES) $(DOCS_SOURCES)
 # The tools are large. Once deleted, they are installed again only if something must be built with them.
 .SECONDARY: $(WEBSITE_TOOLS) $(WEBSITE)/node
 
-$(WEBSITE_TOOLS): pyproject.toml constraints.txt
-	@$(CHECK_PYTHON)
-	@$(PYTHON) -m venv $(@D)
+$(WEBSITE_TOOLS): pyproject.toml constraints.txt .python-version | $(DOWNLOADED_PYTHON)
+	@$(BASE_PYTHON) -m venv --clear $(@D)
 	@$(WEBSITE_PY) -c 'import tomllib; file = tomllib.load(open("pyproject.toml", "rb")); \
 	  print(*file["project"]["dependencies"], *file["dependency-groups"]["website"], sep="\n")' > $@.txt
 	@$(WEBSITE)/tools/bin/python -m pip install --disable-pip-version-check --quiet --no-compile -c constraints.txt -r $@.txt
@@ -176,7 +187,7 @@ $(WEBSITE_TOOLS): pyproject.toml constraints.txt
 
 $(WEBSITE)/node: | $(WEBSITE_TOOLS)
 	@$(WEBSITE_PY) -c 'import pathlib; from accord.programs.conda_forge import install_packages; \
-	  install_packages(["nodejs 24.*"], pathlib.Path("$@"))'
+	  install_packages(["nodejs 26.*"], pathlib.Path("$@"))'
 
 editor: $(EDITOR) ## Build only the code editor
 

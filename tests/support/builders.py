@@ -200,7 +200,7 @@ def make_coded_replica(number: int, code: str, **changes: Any) -> Replica:
         fields["result"] = make_result(text.encode())
     if code.endswith("!"):
         fields["result"] = None
-    placement = {"executor": ExecutorName(f"e{number}")}
+    placement: dict[str, Any] = {"executor": ExecutorName(f"e{number}")}
     if code == "P":
         return make_sent_replica(number, **placement | fields | changes)
     return make_finished_replica(number, **placement | fields | changes)

@@ -187,7 +187,12 @@ class Lms(LTI1P3PlatformConfAbstract):
 
     def settings(self, **changes: Any) -> PlatformSettings:
         urls = {f"{name}_url": f"{self.url}/{name}" for name in ("auth", "token", "keys")}
-        fields = {"issuer": self.url, "client_id": CLIENT_ID, "deployments": (DEPLOYMENT,), **urls}
+        fields: dict[str, Any] = {
+            "issuer": self.url,
+            "client_id": CLIENT_ID,
+            "deployments": (DEPLOYMENT,),
+            **urls,
+        }
         return PlatformSettings(**fields | changes)
 
     def line_item_url(self, link: int) -> str:

@@ -42,13 +42,12 @@ def _process_value(param: Any, ctx: Any, value: Any) -> Any:
     """Process an option's value as Typer does, but build no validator for a missing or plainly
     valid value.
     """
-    if value in (None, ()) and not param.required:
-        value = () if param.multiple or param.nargs == -1 else None
-    elif isinstance(value, float) and value == param.default:
+    if isinstance(value, float) and value == param.default:
         return value
-    elif (plain := _convert_plain_value(param.type_descriptor, value)) is not None:
+
+    if (plain := _convert_plain_value(param.type_descriptor, value)) is not None:
         value = plain
-    else:
+    elif value is not None or param.required:
         return type(param).process_value(param, ctx, value)
     return param.callback(ctx, param, value) if param.callback else value
 

@@ -100,7 +100,8 @@ class BatchMethods:
         fields = _convert_batch_fields(options)
         query = _stream_query(**fields)
         if len(quote(query.get("reduce", ""))) > _MAX_REDUCE_TASK_QUERY_BYTES:
-            batch = self.create_batch(tasks=[], key=key, **(fields | {"open": True}))
+            open_fields: dict[str, Any] = {**fields, "open": True}
+            batch = self.create_batch(tasks=[], key=key, **open_fields)
             return self.extend_batch(batch.id, tasks, index=0, close=not fields.get("open"))
         return self._post_task_stream(_BATCHES_PATH, tasks, query, {"Idempotency-Key": key})
 

@@ -273,7 +273,7 @@ def test_the_packaged_chart_names_the_given_image(tmp_path):
     env = os.environ | {"PATH": f"{helm.parent}:{os.environ['PATH']}"}
     script = CHART.with_name("package.sh")
     subprocess.run([script, "registry.example/team/accord", tmp_path], env=env, check=True)
-    argv = [helm, "template", tmp_path / f"accord-{__version__}.tgz", "--kube-version=1.33.0"]
+    argv = [str(helm), "template", f"{tmp_path}/accord-{__version__}.tgz", "--kube-version=1.33.0"]
     images = re.findall(r'image: "(.*)"', subprocess.check_output(argv, text=True))
     assert set(images) == {f"registry.example/team/accord:{__version__}"}
 

@@ -45,7 +45,12 @@ def run_pytest(directory, source, **env):
     completed = subprocess.run(
         [sys.executable, "-m", "pytest", *options],
         cwd=directory,
-        env={"PATH": os.defpath, "PYTHONPATH": ROOT, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **env},
+        env={
+            "PATH": os.defpath,
+            "PYTHONPATH": str(ROOT),
+            "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+            **env,
+        },
         capture_output=True,
         text=True,
         timeout=100,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from accord.config import SandboxSettings
@@ -12,7 +14,7 @@ from accord.system.clock import SystemClock
 from tests.support.suites.sandbox_suite import execute, open_sandbox
 from tests.support.uids import FIRST_UID
 
-ROOMY_LIMITS = {"memory": 1024 * MIB, "disk": 1024 * MIB, "cpu": 30.0, "wall": 30.0}
+ROOMY_LIMITS: dict[str, Any] = {"memory": 1024 * MIB, "disk": 1024 * MIB, "cpu": 30.0, "wall": 30.0}
 ORDINARY_SECONDS = 0.03
 """Just above the interval for a busy program."""
 MAX_SAMPLES = 20

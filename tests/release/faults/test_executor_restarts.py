@@ -29,9 +29,8 @@ def test_programs_die_with_a_killed_executor(dedicated_server):
         children = executor.children(recursive=True)
         return [p for p in children if any(word in p.cmdline() for word in ("301", "302"))]
 
-    running = poll_until(
-        lambda: len(programs()) == 2 and programs(), description="the programs run"
-    )
+    poll_until(lambda: len(programs()) == 2, description="the programs run")
+    running = programs()
     dedicated_server.kill("executor")
     poll_until(
         lambda: not any(p.is_running() for p in running), description="the programs are gone"

@@ -16,8 +16,10 @@ def show(
     path: Path | None = None,
     existing: Annotated[Path | None, typer.Option(exists=True)] = None,
     file: Annotated[Path | None, typer.Option(dir_okay=False)] = None,
+    tag: list[str] | None = None,
+    words: Annotated[list[str] | None, typer.Argument()] = None,
 ) -> None:
-    typer.echo(repr((count, path, existing, file)))
+    typer.echo(repr((count, path, existing, file, tag, words)))
 
 
 @pytest.mark.parametrize(
@@ -25,6 +27,8 @@ def show(
     [
         *(f"--count={value}" for value in ("0", "1", "09", "10", "-1", "x", "")),
         *(f"--{name}={value}" for name in ("path", "existing", "file") for value in ("/", "no/a")),
+        "--tag=a",
+        "word",
     ],
 )
 def test_a_value_means_what_it_does_to_typer(argument):

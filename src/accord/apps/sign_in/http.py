@@ -35,7 +35,8 @@ class _Adapter(HTTPAdapter):
         try:
             if proxy := select_proxy(request.url, options.get("proxies")):
                 parse_proxy(proxy, "https_proxy")
-            response = super().send(request, **options | {"timeout": self._timeout})
+            options["timeout"] = self._timeout
+            response = super().send(request, **options)
             _ = response.content  # reads the body, so that its errors are caught too
         except InvalidProxy as error:
             raise Unavailable(

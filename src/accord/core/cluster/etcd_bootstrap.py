@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Mapping, Sequence
-from typing import TypeAlias
 
 import msgspec
 
@@ -58,7 +57,7 @@ class EtcdCluster(msgspec.Struct, frozen=True, kw_only=True):
         return any(member.clients for member in self.members)
 
 
-ProbeResponse: TypeAlias = NoCluster | EtcdCluster | None
+type ProbeResponse = NoCluster | EtcdCluster | None
 """A node's response when it is asked about its cluster. None if the node did not respond."""
 
 
@@ -83,7 +82,7 @@ class Wait(msgspec.Struct, frozen=True, kw_only=True):
     """A human-readable explanation of why the node waits."""
 
 
-BootstrapDecision: TypeAlias = Bootstrap | Join | Wait
+type BootstrapDecision = Bootstrap | Join | Wait
 
 
 def decide_by_join(responses: Mapping[str, ProbeResponse]) -> Join | Wait:

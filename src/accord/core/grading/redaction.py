@@ -380,11 +380,11 @@ def _select_sample_streams(step: StepResult, samples: tuple[CaseResult, ...]) ->
     fields: dict[str, Any] = {}
     for name in ("stdout", "stderr"):
         stream = getattr(step, name)
-        spans = [(case.limit, *getattr(case, name)) for case in samples]
-        samples_end = max((end for _, _, end in spans), default=0)
+        spans = [(case.limit, getattr(case, name)) for case in samples]
+        samples_end = max((end for _, (_, end) in spans), default=0)
         fields[name] = stream if stream.size <= samples_end else EMPTY_CONTENT
         fields[f"{name}_truncated"] = any(
-            limit == "output" and start < end for limit, start, end in spans
+            limit == "output" and start < end for limit, (start, end) in spans
         )
     return fields
 

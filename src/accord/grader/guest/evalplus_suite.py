@@ -69,6 +69,10 @@ _MATCH_RESULTS = ("check_str", "text_match_three", "text_starta_endb")
 """The functions that return a regular expression's match, of which only the presence counts."""
 
 
+def _measure_pyramid_surface(side: float, height: float) -> int:
+    return round(side**2 + 2 * side * math.sqrt((side / 2) ** 2 + height**2))
+
+
 def _sum_digit_distances(first: int, second: int) -> int:
     width = max(len(str(first)), len(str(second)))
     digits = [list(map(int, str(number).zfill(width))) for number in (first, second)]
@@ -77,9 +81,7 @@ def _sum_digit_distances(first: int, second: int) -> int:
 
 _OTHER_READINGS: dict[str, Callable[..., Any]] = {
     "sum_div": lambda *_: 0,
-    "surface_Area": lambda side, height: round(
-        side**2 + 2 * side * math.sqrt((side / 2) ** 2 + height**2)
-    ),
+    "surface_Area": _measure_pyramid_surface,
     "digit_distance_nums": _sum_digit_distances,
 }
 """Ambiguous MBPP problems, with the other result that is accepted."""

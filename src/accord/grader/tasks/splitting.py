@@ -6,6 +6,7 @@ The tester's own collector finds the test functions and classes. This module add
 from __future__ import annotations
 
 import ast
+import copy
 import textwrap
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any
@@ -186,7 +187,8 @@ def _split_check(body: Sequence[ast.stmt], checkers: Collection[str]) -> Iterato
         return None
 
     def put_into_check(part: Part) -> Part:
-        shortened = ast.FunctionDef(**vars(check) | {"body": python_source.parse(part.test).body})
+        shortened = copy.copy(check)
+        shortened.body = python_source.parse(part.test).body
         test = "\n".join(ast.unparse(shortened if node is check else node) for node in body)
         return msgspec.structs.replace(part, test=test)
 

@@ -5,7 +5,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from pymongo import DESCENDING
 from pymongo.client_session import ClientSession
@@ -53,7 +52,7 @@ _read_batch = Decoder(Batch)
 BATCH_SHAPE = schema_fingerprint(Batch)
 MAX_BATCH_DOCUMENT_BYTES = 1 << 20
 
-BatchWithCounters: TypeAlias = tuple[Batch, BatchCounters]
+type BatchWithCounters = tuple[Batch, BatchCounters]
 
 
 class MongoBatchStore(BatchStore):

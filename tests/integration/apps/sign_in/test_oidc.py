@@ -59,7 +59,11 @@ def provider() -> Iterator[Provider]:
 
 
 def make_cluster(tmp_path, provider: Provider, **settings: Any) -> Cluster:
-    groups = {"admin_groups": ("it",), "teacher_groups": ("faculty",), "submitter_groups": ("lab",)}
+    groups: dict[str, Any] = {
+        "admin_groups": ("it",),
+        "teacher_groups": ("faculty",),
+        "submitter_groups": ("lab",),
+    }
     return Cluster(
         tmp_path, oidc=OidcSettings(issuer=provider.url, client_id="accord", **groups | settings)
     )

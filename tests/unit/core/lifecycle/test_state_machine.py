@@ -547,7 +547,9 @@ def test_f2_cancel_waits_for_both_a_timed_out_replica_and_its_replacement() -> N
     )
     task = apply_events(task, Killed(**REPLICA_0, started=True), at=NOW + 201)
     assert status_of(task) is Status.CANCELLING
-    task = apply_events(task, Killed(**REPLICA_0 | {"number": 1}, started=True), at=NOW + 202)
+    task = apply_events(
+        task, Killed(number=1, executor=E1, registration=S1, started=True), at=NOW + 202
+    )
     assert status_of(task) is Status.CANCELLED
 
 

@@ -19,8 +19,8 @@ PROGRAM = {"language": "python", "source": "import sys"}
 
 def submit_and_fail(site: Site, code: int = 75, **document: Any) -> dict[str, Any]:
     """Submit a task whose program fails until its one retry is used up."""
-    retry_rules = {"exit:75": {"attempts": 1, "delay": 0}}
-    task = site.submit(**PROGRAM | {"retry": retry_rules} | document)
+    defaults: dict[str, Any] = {**PROGRAM, "retry": {"exit:75": {"attempts": 1, "delay": 0}}}
+    task = site.submit(**defaults | document)
     return run_until_failed(site, task["id"], code)
 
 

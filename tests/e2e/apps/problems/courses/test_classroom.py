@@ -110,7 +110,7 @@ def test_a_students_command_exits_with_0_only_for_a_correct_program(
     (row,) = csv.DictReader(io.StringIO(school.accord("course", "member", "add", name, name)))
     school.put(name, {**PROBLEM, "audience": {"courses": [name]}})
     (school.directory / "sum.py").write_text(source)
-    student = school.teacher | {"ACCORD_TOKEN": row["token"]}
+    student: dict[str, Any] = {**school.teacher, "ACCORD_TOKEN": row["token"]}
     result = accord(None, "problem", "submit", name, "sum.py", cwd=school.directory, **student)
     assert result.returncode == code, result.stderr
 

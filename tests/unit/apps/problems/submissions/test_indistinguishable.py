@@ -46,7 +46,12 @@ VOLATILE_PATTERN = re.compile(
 
 def make_run(verdict: Verdict, message: str = "", **step: Any) -> Result:
     """Return the result of one test case."""
-    defaults = {"exit_code": 0, "wall_time": 0.1, "cpu_time": 0.1, "peak_memory": 10 * MIB}
+    defaults: dict[str, Any] = {
+        "exit_code": 0,
+        "wall_time": 0.1,
+        "cpu_time": 0.1,
+        "peak_memory": 10 * MIB,
+    }
     feedback = Feedback(check="lines", message=message) if message else None
     return Result(verdict=verdict, execute=StepResult(**defaults | step), feedback=feedback)
 

@@ -144,7 +144,8 @@ class GroupTree:
             if isinstance(part, Path):
                 self._read_legacy_group(part, name, settings.values, overrides)
                 continue
-            case = self._load_case(part, settings) | {"points": settings.number("accept_score", 1)}
+            case = self._load_case(part, settings)
+            case["points"] = settings.number("accept_score", 1)
             if len(self.groups) == position:
                 group["cases"].append(case)
             else:

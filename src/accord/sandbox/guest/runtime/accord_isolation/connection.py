@@ -360,7 +360,7 @@ class ProgramConnection(Codec):
 
         if cls in (NameError, ModuleNotFoundError, FileNotFoundError):
             self.missing_names.update(text.split("'")[1:2])
-        return error
+        return error  # type: ignore[no-any-return]  # _is_error_class has checked its class
 
 
 def _is_error_class(value: object) -> bool:
