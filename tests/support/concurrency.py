@@ -5,12 +5,9 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def run_concurrently(calls: Sequence[Callable[[], T]]) -> list[T]:
+def run_concurrently[T](calls: Sequence[Callable[[], T]]) -> list[T]:
     """Start all calls at once in threads. Return their results in order, or raise the first error."""
     barrier = threading.Barrier(len(calls))
 
@@ -22,7 +19,7 @@ def run_concurrently(calls: Sequence[Callable[[], T]]) -> list[T]:
         return list(pool.map(run, calls))
 
 
-def in_background(call: Callable[[], T]) -> Callable[[], T]:
+def in_background[T](call: Callable[[], T]) -> Callable[[], T]:
     """Start a call in a thread. Return a function that waits for its result."""
     pool = ThreadPoolExecutor(1)
     future = pool.submit(call)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, UserName
@@ -25,10 +25,8 @@ from accord.ports.reports import (
 CALL_TIMEOUT_SECONDS = 30.0
 """Real time after which a call is considered hung."""
 
-T = TypeVar("T")
 
-
-class BackgroundCall(Generic[T]):
+class BackgroundCall[T]:
     """A call running in its own thread."""
 
     def __init__(self, call: Callable[[], T]) -> None:

@@ -7,7 +7,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import closing, suppress
 from functools import partial
 from operator import methodcaller
-from typing import Any, TypeVar
+from typing import Any
 
 from accord.boot import services
 from accord.boot.data_dir import DataLayout
@@ -20,8 +20,6 @@ from accord.rpc.discovery import connect_local, connect_to
 from accord.system import disk
 from accord.system.clock import SystemClock, call_in_thread, map_with_timeout
 
-T = TypeVar("T")
-
 CHECK_TIMEOUT_SECONDS = 3.0
 """The timeout of a health check. It is longer than a judicator needs to report an outage, and short
 enough for a command to end in 5 s.
@@ -31,7 +29,9 @@ _SUSPICION_SECONDS = 0.2
 """A readiness check that takes longer than this may be waiting for other nodes."""
 
 
-def ask_judicator(settings: Settings, call: Callable[[Judicator], T], *addresses: str) -> T | None:
+def ask_judicator[T](
+    settings: Settings, call: Callable[[Judicator], T], *addresses: str
+) -> T | None:
     """Call one of these judicators, by default the node's own. Return None if that fails."""
     addresses = addresses or (local_judicator_address(settings),)
     client = connect_to(settings, *addresses, response_timeout=CHECK_TIMEOUT_SECONDS)

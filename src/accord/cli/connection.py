@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 import msgspec
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from accord.boot.data_dir import DataLayout
     from accord.ports.store import Store
 
-_T = TypeVar("_T")
 
 _FULL_ID_CHARS = 26
 NODE_START_TIMEOUT_SECONDS = 240.0
@@ -41,7 +40,7 @@ STATUS_TIMEOUT_SECONDS = 4.0
 """The timeout of a status request. A gateway answers a status request sooner, even during an outage."""
 
 
-def ask_status(url: str | None, token: str | None, ask: Callable[[Client], _T]) -> _T:
+def ask_status[T](url: str | None, token: str | None, ask: Callable[[Client], T]) -> T:
     """Make one request that is not retried. Raises CliError if there is no response within seconds."""
     with Client(url, token, timeout=STATUS_TIMEOUT_SECONDS) as client:
         try:

@@ -13,7 +13,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from contextlib import contextmanager
-from typing import TypeVar
 
 from accord.core.model.errors import AccordError, NoResponse
 from accord.executor.stopping import Stopped
@@ -36,8 +35,6 @@ MAX_ROUND_TRIP_SECONDS = 1.0
 IDLE_RESET_SECONDS = 2.0
 """After this long without a transfer, the link's speed is measured again."""
 _STOP_CHECK_INTERVAL_SECONDS = 0.1
-
-_Item = TypeVar("_Item")
 
 
 class ByteLimit:
@@ -141,12 +138,12 @@ class TransferWindow:
             self._waiters[0].notify()
 
 
-def run_ahead(calls: Sequence[Callable[[], _Item]], stop: threading.Event) -> Iterator[_Item]:
+def run_ahead[Item](calls: Sequence[Callable[[], Item]], stop: threading.Event) -> Iterator[Item]:
     """Yield the calls' results in order, with ``CHUNKS_IN_FLIGHT`` running. Raises Stopped."""
     if len(calls) == 1:
         yield calls[0]()
         return
-    running: deque[Future[_Item]] = deque()
+    running: deque[Future[Item]] = deque()
     for call in calls:
         running.append(call_in_thread(call, "transfer"))
         if len(running) == CHUNKS_IN_FLIGHT:
@@ -155,15 +152,15 @@ def run_ahead(calls: Sequence[Callable[[], _Item]], stop: threading.Event) -> It
         yield _wait_for_result(running.popleft(), stop)
 
 
-def _wait_for_result(call: Future[_Item], stop: threading.Event) -> _Item:
+def _wait_for_result[Item](call: Future[Item], stop: threading.Event) -> Item:
     while not wait([call], _STOP_CHECK_INTERVAL_SECONDS).done:
         if stop.is_set():
             raise Stopped
     return call.result()
 
 
-def run_concurrently(
-    function: Callable[[_Item], object], items: Iterable[_Item], max_threads: int
+def run_concurrently[Item](
+    function: Callable[[Item], object], items: Iterable[Item], max_threads: int
 ) -> None:
     """Call ``function`` for each item, in this thread and others.
 

@@ -10,7 +10,7 @@ import os
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import IO, TypeVar
+from typing import IO
 
 from msgspec.structs import replace
 
@@ -53,7 +53,6 @@ It cannot wait forever, because its own files may be what fills the disk. The ti
 judicator time to delete unused files.
 """
 
-_Result = TypeVar("_Result")
 _log = logs.get_logger("executor.uploads")
 
 
@@ -132,7 +131,7 @@ class BlobSender:
             _log.warning("The judicator has lost an upload; it starts again", extra=extra)
             return None
 
-    def _retry(self, call: Callable[[], _Result], stop: threading.Event) -> _Result:
+    def _retry[T](self, call: Callable[[], T], stop: threading.Event) -> T:
         """Repeat a call of an upload until it succeeds.
 
         Only the judicator that has the first chunk can take the rest. If it stays unreachable while

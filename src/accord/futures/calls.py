@@ -6,13 +6,11 @@ import threading
 from collections.abc import Callable
 from concurrent import futures
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from accord.futures.pickling import Needs
 from accord.futures.task_template import TaskTemplate
 from accord.futures.worker import wire
-
-T = TypeVar("T")
 
 
 class TaskFailed(RuntimeError):
@@ -36,7 +34,7 @@ class RemoteTraceback(Exception):
         return f'\n"""\n{self.args[0]}"""'
 
 
-class RemoteFuture(futures.Future[T]):
+class RemoteFuture[T](futures.Future[T]):
     """The future of a remote call. ``task`` is the ID of its task, once that is known."""
 
     task: str = ""

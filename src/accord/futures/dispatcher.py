@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import BrokenExecutor, CancelledError, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from accord.client import (
     AccordClientError,
@@ -39,8 +39,6 @@ from accord.futures.pickling import BlobUploader
 from accord.futures.refresh import ProjectRefresher
 from accord.futures.task_template import upload_if_large
 from accord.futures.worker import wire
-
-T = TypeVar("T")
 
 _BATCH_IDLE_TIMEOUT_SECONDS = 20.0
 """The server closes the batch if it gets no request for this long.
@@ -235,7 +233,7 @@ class Dispatcher:
         except BaseException as error:  # noqa: BLE001  # propagated to every future
             self._fail(error)
 
-    def _retry(self, request: Callable[[], T]) -> T:
+    def _retry[T](self, request: Callable[[], T]) -> T:
         """Repeat a request for as long as the server is unavailable, so that no call is lost."""
         while True:
             try:

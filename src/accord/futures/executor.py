@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from pathlib import Path, PurePosixPath
 from types import TracebackType
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from accord.client import new_idempotency_key
 from accord.client.options import EnvValue
@@ -41,7 +41,6 @@ from accord.futures.task_template import Content, TemplateBuilder, TemplateOptio
 from accord.futures.untrusted import UntrustedDeliverer
 from accord.futures.worker import wire
 
-T = TypeVar("T")
 Invocation = tuple[Callable[..., Any], Sequence[Any], Mapping[str, Any]]
 """A function with its positional and keyword arguments."""
 
@@ -209,7 +208,7 @@ class Executor(futures.Executor):
     def _broken(self) -> bool:
         return isinstance(self._dispatcher.error, futures.BrokenExecutor)
 
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> RemoteFuture[T]:
+    def submit[T](self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> RemoteFuture[T]:
         """Schedule ``fn(*args, **kwargs)`` and return its future.
 
         Raises pickling errors and ProjectTooLarge at once.
@@ -287,7 +286,7 @@ class Executor(futures.Executor):
         self._dispatcher.deliverer.deliver({call: record}, earlier.task.id, is_cached=True)
         return True
 
-    def map(
+    def map[T](
         self,
         fn: Callable[..., T],
         *iterables: Iterable[Any],
@@ -364,7 +363,7 @@ class Executor(futures.Executor):
             self._progress_bar.stop()
 
 
-def _yield_results(
+def _yield_results[T](
     pending: deque[RemoteFuture[T]],
     deadline: float | None,
     chunksize: int,

@@ -8,7 +8,6 @@ import threading
 from collections.abc import Callable, Container, Iterable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from flask import Response, request
 from flask_bootstrap import Bootstrap5
@@ -109,9 +108,6 @@ class GatewayApp(OpenAPI):
         super().generate_spec_json()  # type: ignore[no-untyped-call]  # untyped library
 
 
-T = TypeVar("T", bound=GatewayApp)
-
-
 def make_app(
     judicator: Judicator,
     settings: Settings,
@@ -171,7 +167,7 @@ def _reject_disabled_api(disabled: Container[str]) -> None:
         )
 
 
-def make_api(
+def make_api[T: GatewayApp](
     app_class: type[T],
     judicator: Judicator,
     settings: Settings,
@@ -252,7 +248,7 @@ def _storage_warning(judicator: Judicator, user: str) -> str:
     return storage.users[0].warning if storage else ""
 
 
-def _make_base_app(app_class: type[T], settings: Settings) -> T:
+def _make_base_app[T: GatewayApp](app_class: type[T], settings: Settings) -> T:
     web_dir = Path(web.__file__).parent
     app = app_class(
         __name__,

@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from accord.client import Client
 from accord.client.errors import hide_password
@@ -37,10 +37,8 @@ _FAILURE_THRESHOLD = 2
 _POLL_SECONDS = 0.2
 _MAX_LANGUAGES = 256
 
-T = TypeVar("T")
 
-
-class _Job(Generic[T]):
+class _Job[T]:
     """Work in a daemon thread, so that a request to a hung server delays neither a call nor the exit."""
 
     def __init__(self, work: Callable[[], T]) -> None:

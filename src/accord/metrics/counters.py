@@ -8,7 +8,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from prometheus_client import CollectorRegistry, Counter, Histogram, disable_created_metrics
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily
@@ -30,7 +30,6 @@ _UNTIMED_STORE_METHODS = frozenset({"now", "known_damage", "subscribe", "index_v
 they return.
 """
 
-S = TypeVar("S", bound=Store)
 
 # The ``_created`` series would double the number of counter series.
 disable_created_metrics()  # type: ignore[no-untyped-call]  # untyped
@@ -132,7 +131,7 @@ class SlotMetrics:
             self._failures.labels(outcome.error_class).inc()
 
 
-def time_store_calls(store: S, registry: CollectorRegistry, clock: Clock) -> S:
+def time_store_calls[S: Store](store: S, registry: CollectorRegistry, clock: Clock) -> S:
     """Return a proxy of ``store`` that observes the duration of each call, also of one that raises."""
     return cast(S, _TimedStore(store, create_histogram(catalog.STORE_SECONDS, registry), clock))
 

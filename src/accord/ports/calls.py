@@ -19,16 +19,11 @@ import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from pathlib import Path
-from typing import Any, TypeVar, TypeVarTuple, cast
+from typing import Any, cast
 
 import msgspec
 
 from accord.core.model.errors import NotSupported
-
-F = TypeVar("F", bound=Callable[..., Any])
-C = TypeVar("C", bound=type)
-R = TypeVar("R")
-Args = TypeVarTuple("Args")
 
 
 class Callers(enum.Flag):
@@ -155,7 +150,7 @@ class _Declaration(msgspec.Struct, frozen=True):
     affinity: Callable[..., str] | None
 
 
-def rpc(
+def rpc[F: Callable[..., Any]](
     *,
     callers: Callers,
     retry: RetryPolicy,
@@ -178,7 +173,7 @@ def rpc(
     return declare
 
 
-def remote(service: ThriftService) -> Callable[[C], C]:
+def remote[C: type](service: ThriftService) -> Callable[[C], C]:
     """Declare a Protocol as part of a Thrift service. Raises TypeError if a method lacks ``@rpc``."""
 
     def declare(protocol: C) -> C:
@@ -250,7 +245,7 @@ class Channel(abc.ABC):
         """Make a call like ``send``, but return a Future instead of blocking, if the channel can."""
         return self.send(call, arguments)
 
-    def call(self, method: Callable[[Any, *Args], R], *arguments: *Args) -> R:
+    def call[*Args, R](self, method: Callable[[Any, *Args], R], *arguments: *Args) -> R:
         """Make a call through the Protocol's method, so that mypy checks the arguments and the result."""
         result: R = self.send(remote_call_of(method), arguments)
         return result
@@ -288,7 +283,7 @@ def _raise(error: BaseException) -> Any:
     raise error
 
 
-def then(
+def then[R](
     result: Any,
     on_result: Callable[[Any], R | Future[R]] = lambda value: value,
     on_error: Callable[[BaseException], R | Future[R]] = _raise,

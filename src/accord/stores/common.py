@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from accord.core.lifecycle.batch import SUBMISSION_IDLE_TIMEOUT_SECONDS, Batch
 from accord.core.lifecycle.status import (
@@ -15,8 +15,6 @@ from accord.core.lifecycle.status_keys import status_of_key
 from accord.core.model.ids import BatchId, TaskId
 from accord.ports.clock import Clock
 from accord.ports.store import TaskScore
-
-T = TypeVar("T")
 
 ReplicaSelector = tuple[TaskId, int | None]
 """A task ID and a replica number; None selects all of the task's replicas."""
@@ -30,7 +28,7 @@ def idle_since(batch: Batch) -> float | None:
     return batch.last_added_at if batch.closed is None and not batch.stays_open else None
 
 
-def chunk_by_size(
+def chunk_by_size[T](
     items: Iterable[T], size: Callable[[T], int], target_size: int
 ) -> Iterator[list[T]]:
     """Yield lists of items, ending each list once its total size reaches ``target_size``."""

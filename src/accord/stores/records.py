@@ -10,7 +10,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -33,8 +33,6 @@ from accord.ports.store import (
     Writes,
 )
 
-T = TypeVar("T")
-Transaction = TypeVar("Transaction")
 Key = tuple[str, ...]
 Row = tuple[Any, ...]
 """A record's values in the order of ``Table.columns``."""
@@ -73,7 +71,7 @@ BLOB_RECORDS = Table("blob_records", ("digest",), ("check_at", "document"))
 FILE_BYTES = Table("file_bytes", ("user",), ("bytes",))
 
 
-class RecordStore(ExecutorStore, AccountStore, KeyValueStore, BlobIndex, Generic[Transaction]):
+class RecordStore[Transaction](ExecutorStore, AccountStore, KeyValueStore, BlobIndex):
     """The base class of both databases' record stores.
 
     A subclass implements the abstract methods, ``touch``, and the queries of ``BlobIndex``.
@@ -114,7 +112,7 @@ class RecordStore(ExecutorStore, AccountStore, KeyValueStore, BlobIndex, Generic
         """Return the rows that have one of these values in an indexed column."""
 
     @abstractmethod
-    def _transact(self, work: Callable[[Transaction], T]) -> T:
+    def _transact[T](self, work: Callable[[Transaction], T]) -> T:
         """Run ``work`` atomically and durably. It may be run again after a rollback."""
 
     @abstractmethod

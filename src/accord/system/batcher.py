@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from accord.ports.clock import Clock
 
 BATCH_DELAY_SECONDS = 1.0
 
-T = TypeVar("T")
 
-
-class Batcher(Generic[T]):
+class Batcher[T]:
     """Passes items to ``send`` together, in another thread, a second after the first. Thread-safe.
 
     Nothing is sent twice, so ``send`` handles its own errors.

@@ -13,15 +13,12 @@ from concurrent.futures import Future, wait
 from contextvars import copy_context
 from datetime import UTC, datetime
 from functools import partial
-from typing import TypeVar
 
 from accord.core.model.failures import exponential_delay
 from accord.core.model.ids import BatchId, TaskId, TokenId, encode_ulid
 from accord.ports.clock import Clock
 from accord.system import logs
 
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 _MIN_POLL_SECONDS = 0.02
 _MAX_POLL_SECONDS = 0.2
 """The bounds of the polling interval, which grows with the time waited, since some polls are expensive."""
@@ -85,9 +82,9 @@ class SystemIds:
         return secrets.randbits(53) / (1 << 53)
 
 
-def map_with_timeout(
-    function: Callable[[_Item], _Result], items: Sequence[_Item], timeout: float
-) -> list[_Result | None]:
+def map_with_timeout[Item, T](
+    function: Callable[[Item], T], items: Sequence[Item], timeout: float
+) -> list[T | None]:
     """Call ``function`` on all items concurrently. A call that exceeds ``timeout`` seconds yields None.
 
     Such calls are abandoned, not stopped: a DNS lookup for a vanished host has no timeout and cannot be
@@ -98,9 +95,9 @@ def map_with_timeout(
     return [future.result() if future.done() else None for future in futures]
 
 
-def call_in_thread(function: Callable[[], _Result], name: str = "ask") -> Future[_Result]:
+def call_in_thread[T](function: Callable[[], T], name: str = "ask") -> Future[T]:
     """Call ``function`` in a new thread. Unlike a pool's thread, it does not delay the process's exit."""
-    future: Future[_Result] = Future()
+    future: Future[T] = Future()
 
     def run() -> None:
         try:
@@ -191,12 +188,12 @@ def format_timestamp(seconds: float) -> str:
     return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds")
 
 
-def poll_until(
-    probe: Callable[[], _Result | None],
+def poll_until[T](
+    probe: Callable[[], T | None],
     seconds: float = 20.0,
     description: str = "",
     clock: Clock = SystemClock(),
-) -> _Result:
+) -> T:
     """Call ``probe`` until it returns a truthy value, and return that.
 
     Raises TimeoutError, mentioning ``description``, after ``seconds``.

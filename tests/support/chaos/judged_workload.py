@@ -7,7 +7,7 @@ import itertools
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -15,7 +15,6 @@ from accord.client import AccordClientError, Client, Task
 from accord.ports.clock import Clock
 from accord.system.clock import SystemClock, poll_until
 
-T = TypeVar("T")
 TASKS_IN_FLIGHT = 6
 TASK_TIMEOUT_SECONDS = 240.0
 """A task must be accepted and finish within this time under any fault."""
@@ -153,7 +152,7 @@ class JudgedWorkload:
 
         self._replica_counts.append(len(self._retry(get_replicas, f"{task.id} finishes")))
 
-    def _retry(self, call: Callable[[], T], description: str) -> T:
+    def _retry[T](self, call: Callable[[], T], description: str) -> T:
         """Return the first truthy result. Raises TimeoutError."""
 
         def attempt() -> T | None:

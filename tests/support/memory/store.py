@@ -13,7 +13,7 @@ import itertools
 import threading
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -61,10 +61,7 @@ class _Ordered(Protocol):
     def __lt__(self, other: Any, /) -> bool: ...
 
 
-T = TypeVar("T", bound=_Ordered)
-
-
-class _Sorted(list[T]):
+class _Sorted[T: _Ordered](list[T]):
     """A sorted list, for keys that are unique in it."""
 
     def put(self, key: T) -> None:
@@ -143,10 +140,7 @@ class _Tasks:
         return [self.by_id[id_][0] for id_ in ids]
 
 
-K = TypeVar("K")
-
-
-def _remove_from(table: dict[K, _Sorted[T]], key: K, item: T) -> None:
+def _remove_from[K, T: _Ordered](table: dict[K, _Sorted[T]], key: K, item: T) -> None:
     table[key].drop(item)
     if not table[key]:
         del table[key]

@@ -8,7 +8,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -79,9 +79,6 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
 class _Section(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """A JSON object of Docker's. It declares exactly the fields that Accord honours."""
-
-
-_SectionT = TypeVar("_SectionT", bound=_Section)
 
 
 class ProcessConfig(_Section, frozen=True, kw_only=True):
@@ -209,7 +206,9 @@ def parse_exec(body: Mapping[str, Any]) -> ProcessConfig:
     return config
 
 
-def _parse_section(body: Mapping[str, Any], section: type[_SectionT]) -> _SectionT:
+def _parse_section[SectionT: _Section](
+    body: Mapping[str, Any], section: type[SectionT]
+) -> SectionT:
     known = {field.encode_name for field in msgspec.structs.fields(section)}.union(_CLIENT_FIELDS)
     for name, value in body.items():
         if name not in known and not _is_neutral(name, value):

@@ -6,7 +6,6 @@ import contextlib
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from accord.apps.docker.lease import LEASE_SECONDS
 from accord.client import AccordClientError, Forbidden, Invalid, NotFound
@@ -28,8 +27,7 @@ _ATTEMPT_KEY = "accord.docker.attempt"
 PERMANENT_ERRORS = (Invalid, Forbidden)
 """The errors of an image or a workspace that the server's settings or machines will never admit."""
 
-T = TypeVar("T")
-Send = Callable[[WorkspaceClient], T]
+type Send[T] = Callable[[WorkspaceClient], T]
 """Sends one request with the client that it is given."""
 OnRetry = Callable[[AccordClientError], None]
 
@@ -42,7 +40,7 @@ class Gateway:
         self._run_id = run_id
         self.clock = clock
 
-    def call(
+    def call[T](
         self,
         send: Send[T],
         on_retry: OnRetry = lambda _error: None,
@@ -90,7 +88,7 @@ class Gateway:
         with ThreadPoolExecutor(MAX_CONCURRENT_DELETES) as pool:
             list(pool.map(self.delete_workspace, matching))
 
-    def _retry(self, send: Callable[[], T], on_retry: OnRetry) -> T:
+    def _retry[T](self, send: Callable[[], T], on_retry: OnRetry) -> T:
         failure_count = 0
         deadline = None
         while True:

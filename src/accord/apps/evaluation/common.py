@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import IO, Annotated, TypeVar
+from typing import IO, Annotated
 
 from typer import Option
 
@@ -30,7 +30,6 @@ PROBLEMS_PER_ROUND = 500
 """So many problems are tried together. Their decisions are then saved, and survive an interruption."""
 _MAX_REUPLOADS = 3
 
-T = TypeVar("T")
 
 FieldOptions = Annotated[
     list[str] | None,
@@ -191,7 +190,7 @@ def is_lost_upload(error: Exception) -> bool:
     return isinstance(error, NotFound) and "digest" in error.document
 
 
-def repeat_if_uploads_are_lost(
+def repeat_if_uploads_are_lost[T](
     session: Session, inputs: Sequence[Path], work: Callable[[], T]
 ) -> T:
     """Run ``work``, which reads the inputs and can resume, again if the server has deleted a test.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -15,7 +15,6 @@ from accord.gateway.api.abandoned import is_client_disconnected
 from accord.gateway.extension import McpTool
 from accord.gateway.http.auth import current_caller, current_services
 
-A = TypeVar("A", bound=msgspec.Struct)
 _MAX_TEXT_BYTES = 64 << 10
 _IDLE_TIMEOUT_SECONDS = 3600.0
 
@@ -91,7 +90,9 @@ def _delete(arguments: _Target) -> str:
     return "The workspace is deleted."
 
 
-def _define(description: str, arguments_type: type[A], function: Callable[[A], str]) -> McpTool:
+def _define[A: msgspec.Struct](
+    description: str, arguments_type: type[A], function: Callable[[A], str]
+) -> McpTool:
     def call(arguments: Mapping[str, Any]) -> str:
         try:
             parsed = msgspec.convert(arguments, arguments_type)

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Generator, Iterable, Mapping
 from concurrent import futures
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -60,7 +60,6 @@ from accord.system.clock import call_in_thread
 
 load_service(SERVICE)  # at import, so that no request waits for it and no two threads race
 
-T = TypeVar("T")
 _REPLY_SECONDS = 1.0
 """The time for a call's way to the executor and back."""
 _RELAY_WAIT_SECONDS = protocol.READ_WAIT_SECONDS + _REPLY_SECONDS
@@ -147,7 +146,7 @@ class Session:
         """If there is one, nothing starts after it has stopped waiting."""
         self.outages = OutageMeter(services.clock)
 
-    def call(self, operation: protocol.Operation, result_type: type[T]) -> T:
+    def call[T](self, operation: protocol.Operation, result_type: type[T]) -> T:
         """Perform an operation exactly once, or raise."""
         encoded = msgspec.msgpack.encode(operation)
         call_id = self._make_call_id(encoded)
@@ -650,7 +649,7 @@ class Session:
         return decode_line(head[:_SIZE_DIGITS], int), stream()
 
 
-def _wait_until_done(future: futures.Future[T], timeout: float) -> bool:
+def _wait_until_done[T](future: futures.Future[T], timeout: float) -> bool:
     try:
         future.exception(timeout)
     except TimeoutError:
@@ -658,7 +657,7 @@ def _wait_until_done(future: futures.Future[T], timeout: float) -> bool:
     return True
 
 
-def decode_line(line: bytes | bytearray, line_type: type[T]) -> T:
+def decode_line[T](line: bytes | bytearray, line_type: type[T]) -> T:
     """Return a line of a helper's output, which a process of the workspace can have tampered with."""
     try:
         return msgspec.json.decode(line, type=line_type)

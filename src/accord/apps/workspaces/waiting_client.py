@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from concurrent import futures
-from typing import TypeVar
 
 from flask import request
 
@@ -20,7 +19,6 @@ from accord.gateway.http.slow_clients import ARRIVED_AT_KEY, IS_DISCONNECTED_KEY
 from accord.ports.clock import Clock
 from accord.system.clock import call_in_thread
 
-T = TypeVar("T")
 INFRASTRUCTURE_NOTE = f"[caused_by={LossCause.INFRASTRUCTURE}]"
 """E2B's clients and Harbor keep only an error's message, so programs search it for the cause."""
 _MAX_MARGIN_SECONDS = 15.0
@@ -73,7 +71,7 @@ class WaitingClient:
             return math.inf
         return max(0.0, self._gives_up_at - self._clock.monotonic())
 
-    def call_in_time(self, function: Callable[[], T]) -> T:
+    def call_in_time[T](self, function: Callable[[], T]) -> T:
         """Return the result of a function that calls a judicator. Raises NoResponse if that hangs."""
         if (seconds := self.count_seconds_left()) == math.inf:
             return function()
@@ -86,7 +84,7 @@ class WaitingClient:
             )
         return future.result()
 
-    def look_up(self, function: Callable[[], T]) -> T:
+    def look_up[T](self, function: Callable[[], T]) -> T:
         """Like ``call_in_time``, before anything has been sent to an executor. Raises NeverStarted."""
         try:
             return self.call_in_time(function)

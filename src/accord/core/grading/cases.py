@@ -8,7 +8,6 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -79,10 +78,9 @@ def spec_for_case(spec: Spec, case: Case) -> Spec:
     return replace(spec, execute=step, expected=expected, interactor=interactor, cases=())
 
 
-CheckerT = TypeVar("CheckerT", CustomChecker, Interactor)
-
-
-def _with_args(checker: CheckerT, extra_args: tuple[str, ...]) -> CheckerT:
+def _with_args[CheckerT: (CustomChecker, Interactor)](
+    checker: CheckerT, extra_args: tuple[str, ...]
+) -> CheckerT:
     step: Step = checker.execute
     return replace(checker, execute=replace(step, args=(*step.args, *extra_args)))
 

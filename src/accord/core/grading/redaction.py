@@ -14,7 +14,7 @@ docs/threat-model.md lists what still depends on hidden test cases.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -154,11 +154,10 @@ SHOWN_FIELDS: Mapping[type[msgspec.Struct], tuple[str, ...]] = {
 With ``show: score``, they get neither a hidden ``CaseResult`` nor ``SpilledCases``.
 """
 
-S = TypeVar("S", bound=msgspec.Struct)
 replace = msgspec.structs.replace
 
 
-def _show(value: S, **redacted: Any) -> S:
+def _show[S: msgspec.Struct](value: S, **redacted: Any) -> S:
     """Return a struct with the shown fields of ``value``, and ``redacted``. The others have defaults."""
     shown = {name: getattr(value, name) for name in SHOWN_FIELDS[type(value)]}
     return type(value)(**shown, **redacted)

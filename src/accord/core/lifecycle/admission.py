@@ -12,7 +12,6 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -55,8 +54,6 @@ from accord.core.model.units import format_size
 from accord.core.model.user import name_hidden_account
 from accord.core.scheduling.executor import VERSION_CONSTRAINT_PATTERN
 from accord.core.scheduling.toolchains import unbind
-
-T = TypeVar("T")
 
 MAX_CUSHION = 100_000
 _MAX_SPEC_BYTES = MAX_INLINE_TOTAL_BYTES + (32 << 10)
@@ -717,7 +714,7 @@ def normalize_path(path: str) -> str:
     return path
 
 
-def normalize_paths(files: Mapping[str, T], field: str) -> dict[str, T]:
+def normalize_paths[T](files: Mapping[str, T], field: str) -> dict[str, T]:
     """Return the files by their normalized paths. Raises Invalid if two then have the same."""
     normalized = {normalize_path(path): content for path, content in files.items()}
     if len(normalized) < len(files):

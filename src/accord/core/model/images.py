@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterable
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 
@@ -32,8 +32,6 @@ _MAX_COMMAND_BYTES = 16 << 10
 DEFAULT_IMAGE_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """Docker's default PATH, for an image that sets none."""
 _LAYER_TYPE_PATTERN = re.compile(r"application/vnd\.(oci|docker)\.image\.[\w.]+\.tar([+.]gzip)?")
-
-_Document = TypeVar("_Document")
 
 
 class _Descriptor(msgspec.Struct, rename="camel"):
@@ -124,7 +122,7 @@ def count_manifest_layers(manifest: bytes) -> int:
     return len(_decode(manifest, _Manifest, "manifest").layers)
 
 
-def _decode(document: bytes, type_: type[_Document], name: str) -> _Document:
+def _decode[T](document: bytes, type_: type[T], name: str) -> T:
     try:
         return msgspec.json.decode(document, type=type_)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

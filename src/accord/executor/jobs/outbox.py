@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable, Iterator, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -48,9 +47,6 @@ class ReportContent(msgspec.Struct, frozen=True, kw_only=True):
     finished: tuple[FinishedReplica, ...] = ()
     progress: tuple[HeldReplica, ...] = ()
     output: tuple[Chunk, ...] = ()
-
-
-_Item = TypeVar("_Item", FinishedReplica, Chunk)
 
 
 class Outbox:
@@ -105,7 +101,9 @@ class Outbox:
             output=self._take(chunks, lambda chunk: len(chunk.data)),
         )
 
-    def _take(self, items: Iterator[_Item], measure: Callable[[_Item], int]) -> tuple[_Item, ...]:
+    def _take[Item: (FinishedReplica, Chunk)](
+        self, items: Iterator[Item], measure: Callable[[Item], int]
+    ) -> tuple[Item, ...]:
         taken = []
         while self._collected_bytes < self._limit.size and (item := next(items, None)) is not None:
             self._collected_bytes += measure(item)

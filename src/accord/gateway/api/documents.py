@@ -9,7 +9,7 @@ import re
 import types
 import typing
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Self, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Self
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, create_model
 
@@ -101,12 +101,13 @@ class SharedDocument(ApiDocument):
         return ApiDocument not in cls.__bases__ and SharedDocument not in cls.__bases__
 
 
-D = TypeVar("D", bound=SharedDocument)
 _documents: dict[type, type[SharedDocument]] = {}
 """The response for each of the client's models, for the fields that hold such a model."""
 
 
-def shares_fields(model: type, only: Collection[str] = ()) -> Callable[[type[D]], type[D]]:
+def shares_fields[D: SharedDocument](
+    model: type, only: Collection[str] = ()
+) -> Callable[[type[D]], type[D]]:
     """Return a class decorator that adds the fields of a client's model, or ``only`` some of them.
 
     The class may declare further fields, and narrow the type of a shared one. Raises TypeError as

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, nullcontext, suppress
 from pathlib import Path
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 from cachetools import TTLCache
@@ -48,8 +48,6 @@ from accord.gateway.http.user_slots import open_user_slots
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.judicator import Judicator, TaskView
 
-View = TypeVar("View", TaskView, BatchView)
-T = TypeVar("T")
 TOKEN_COOKIE = "accord_token"
 _CREDENTIAL_KEYS = ("HTTP_AUTHORIZATION", "HTTP_X_AUTH_TOKEN")
 _FORWARDING_KEYS = frozenset(
@@ -388,7 +386,7 @@ def is_token_required(settings: GatewaySettings) -> bool:
     )
 
 
-class TtlCache(Generic[T]):
+class TtlCache[T]:
     """Caches ``load(key)`` for ``ttl`` seconds. Concurrent requests for a key share one call."""
 
     def __init__(self, load: Callable[[str], T], clock: Clock, ttl: float) -> None:
@@ -435,7 +433,9 @@ class TokenCache:
         self._cache.discard(token_hash)
 
 
-def get_authorized(fetch: Callable[[float], View], wait: float) -> View:
+def get_authorized[View: (TaskView, BatchView)](
+    fetch: Callable[[float], View], wait: float
+) -> View:
     """Fetch a task or batch, waiting up to ``wait`` seconds for it to finish, and redact it for the
     caller.
 

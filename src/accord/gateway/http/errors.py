@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from flask import Flask, Response, current_app, make_response, render_template, request
 from flask_openapi3.blueprint import APIBlueprint
@@ -26,7 +26,6 @@ from accord.gateway.http.urls import site_path
 from accord.system import disk, logs
 
 _log = logs.get_logger("gateway")
-T = TypeVar("T")
 
 STATUS_BY_CODE = {
     "invalid": 422,
@@ -187,7 +186,7 @@ def _handle_validation_error(error: ValidationError) -> Response:
     )
 
 
-def call_with_field_prefix(prefix: str, function: Callable[[], T]) -> T:
+def call_with_field_prefix[T](prefix: str, function: Callable[[], T]) -> T:
     """Return ``function()``. If it raises Invalid or NotSupported, prepend ``prefix`` to the error's field
     path.
     """

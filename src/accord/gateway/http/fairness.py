@@ -6,7 +6,7 @@ import functools
 import threading
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import gevent
 from cachetools import LRUCache
@@ -15,8 +15,6 @@ from gevent import monkey, threadpool
 from werkzeug.exceptions import TooManyRequests
 
 from accord.gateway.proxy.fair_slots import FairSlots
-
-T = TypeVar("T")
 
 IS_OVERLOADED_KEY = "accord.is_overloaded"
 """The WSGI environ key that is true if the request has found no room in the ``RequestQueue``."""
@@ -175,7 +173,7 @@ def refuse_if_overloaded() -> None:
         )
 
 
-def run_in_thread(work: Callable[[], T]) -> T:
+def run_in_thread[T](work: Callable[[], T]) -> T:
     """Call ``work`` in a worker thread and return its value. Exceptions propagate.
 
     ``work`` must not use the request context or a connection. Each user runs one such call at a time.
@@ -193,7 +191,7 @@ def _current_user() -> str:
     return g.caller.user if has_app_context() and "caller" in g else ""
 
 
-def _call_catching(work: Callable[[], T]) -> tuple[T | None, Exception | None]:
+def _call_catching[T](work: Callable[[], T]) -> tuple[T | None, Exception | None]:
     """Return ``(value, error)``, because gevent prints every exception that its threads raise."""
     try:
         return work(), None

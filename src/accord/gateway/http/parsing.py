@@ -14,7 +14,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from tempfile import SpooledTemporaryFile
-from typing import IO, Any, NoReturn, TypeVar
+from typing import IO, Any, NoReturn
 from urllib.parse import unquote_to_bytes
 
 import flask
@@ -35,7 +35,6 @@ from accord.core.model.units import format_size
 from accord.gateway.http.fairness import run_in_thread, yield_to_others
 from accord.ports.clock import Clock
 
-T = TypeVar("T")
 ParsedForm = tuple[IO[bytes], MultiDict[str, str], MultiDict[str, FileStorage]]
 
 _CHUNKED_KEY = "accord.chunked"
@@ -84,7 +83,7 @@ copy each one twice.
 _SURROGATE_ESCAPE_PATTERN = re.compile(rb"\\u[dD]")
 
 
-def unwrap_proxy(proxy: T) -> T:
+def unwrap_proxy[T](proxy: T) -> T:
     """Return the object behind a Flask context proxy. Attribute access through the proxy is ten times
     slower.
     """

@@ -12,7 +12,7 @@ import re
 import zlib
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -40,8 +40,6 @@ _MAX_PICKLE_OPCODES = 1000
 _STRING_OPCODES = ("UNICODE", "SHORT_BINUNICODE", "BINUNICODE", "BINUNICODE8")
 _FRAMING_OPCODES = ("PROTO", "FRAME", "MEMOIZE", "PUT", "BINPUT", "STOP")
 _DICTIONARY_OPCODES = ("EMPTY_DICT", "MARK", "SETITEM", "SETITEMS")
-
-T = TypeVar("T")
 
 
 def load_json(text: str | bytes) -> Any:
@@ -146,7 +144,7 @@ def to_builtins(value: Any, depth: int = 0) -> Any:
     return value
 
 
-def convert(value: object, kind: type[T], name: str = "") -> T:
+def convert[T](value: object, kind: type[T], name: str = "") -> T:
     """Return a row, or its field ``name``, as ``kind``. Raises DataError, naming the field."""
     try:
         return msgspec.convert(value, kind)

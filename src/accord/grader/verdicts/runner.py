@@ -9,7 +9,6 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import TypeVar
 from weakref import WeakSet
 
 import msgspec
@@ -49,8 +48,6 @@ _LONG_CALL_SECONDS = 30.0
 
 _HARMLESS_PROBLEM_CODES = USER_PROBLEM_CODES | {"etcd_down"}
 """Tasks still run despite these problems. A full quota may be another user's."""
-
-_Resource = TypeVar("_Resource", Task, Batch)
 
 
 class _CallState(msgspec.Struct):
@@ -309,12 +306,12 @@ class TaskRunner:
             for index in range(len(tasks))
         ]
 
-    def _wait(
+    def _wait[Resource: (Task, Batch)](
         self,
-        resource: _Resource,
-        poll: Callable[[str, float], _Resource],
+        resource: Resource,
+        poll: Callable[[str, float], Resource],
         cancel: Callable[[Client, str], object],
-    ) -> _Resource:
+    ) -> Resource:
         """Wait until a task or batch is done. A long queue or a slow program is not an outage."""
         _note_used([resource.id])
         outage = Outage(self._outage_timeout)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Hashable, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from cachetools import LRUCache
 
@@ -21,7 +21,6 @@ MAX_BACKOFF_ENTRIES = 10_000
 at once.
 """
 
-K = TypeVar("K", bound=Hashable)
 
 _log = logs.get_logger("jobs")
 
@@ -137,7 +136,7 @@ class JobRunner:
         return min(max(remaining, self._interval / 100), self._interval)
 
 
-class FailureBackoff(Generic[K]):
+class FailureBackoff[K: Hashable]:
     """Exponential back-off per key, so that an item that keeps failing does not delay the others.
 
     Thread-safe.

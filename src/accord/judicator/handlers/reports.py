@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -66,7 +66,6 @@ from accord.system import logs
 
 MAX_FAILURE_MESSAGE_CHARS = 2_000
 MAX_TASK_ID_CHARS = 26
-_RunT = TypeVar("_RunT", Chunk, HeldReplica, FinishedReplica)
 _log = logs.get_logger("judicator")
 _MISSING_RESULT_FAILURE = Failure(
     error_class=ErrorClass.INTERNAL_FAIL,
@@ -165,7 +164,9 @@ class ReportHandler(ReportCalls):
                 completions.append(((finished.task, finished.number), event))
         return completions
 
-    def _read_tasks(self, updates: Sequence[_RunT]) -> Iterator[tuple[_RunT, Task | None]]:
+    def _read_tasks[RunT: (Chunk, HeldReplica, FinishedReplica)](
+        self, updates: Sequence[RunT]
+    ) -> Iterator[tuple[RunT, Task | None]]:
         """Yield each update with its task, which comes from the loop's memory if it is there."""
         for start in range(0, len(updates), LOAD_PAGE_SIZE):
             page = updates[start : start + LOAD_PAGE_SIZE]
@@ -288,7 +289,9 @@ class ReportHandler(ReportCalls):
         self._watchers.wake(chunk.task for chunk in accepted)
         return True
 
-    def _filter_own_runs(self, updates: Sequence[_RunT], executor: ExecutorName) -> list[_RunT]:
+    def _filter_own_runs[RunT: (Chunk, HeldReplica, FinishedReplica)](
+        self, updates: Sequence[RunT], executor: ExecutorName
+    ) -> list[RunT]:
         """Return the updates about this executor's own runs. It must not write to those of others."""
         return [
             update

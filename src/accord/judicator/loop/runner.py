@@ -11,7 +11,7 @@ import math
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from accord.core.model.errors import (
     AccordError,
@@ -41,8 +41,6 @@ from accord.ports.clock import Clock
 from accord.ports.store import Store, Writes
 from accord.system import disk, logs
 from accord.system.clock import BackgroundLoop
-
-T = TypeVar("T")
 
 HEARTBEAT_INTERVAL_SECONDS = 1.0
 """A leader writes the fence at least this often, so that its followers see that it is alive."""
@@ -203,11 +201,11 @@ class SchedulerLoop:
         """Return the reply to a message that is answered in its own turn. Raises its error."""
         return self._wait_for_future(self.post(message))
 
-    def wait(self, reply: T | Future[T]) -> T:
+    def wait[T](self, reply: T | Future[T]) -> T:
         """Block until a reply arrives, and return it. Takes the turns that the thread has not taken."""
         return self._wait_for_future(reply) if isinstance(reply, Future) else reply
 
-    def _wait_for_future(self, reply: Future[T]) -> T:
+    def _wait_for_future[T](self, reply: Future[T]) -> T:
         if not reply.done():
             self._take_due_turns(MAX_BORROWED_SECONDS)
         if reply.done():
@@ -400,7 +398,7 @@ class SchedulerLoop:
         self._committed_at = started_at
         return due_batches
 
-    def _use_store(self, call: Callable[..., T], *arguments: object) -> T:
+    def _use_store[T](self, call: Callable[..., T], *arguments: object) -> T:
         self._is_in_store = True
         try:
             return call(*arguments)

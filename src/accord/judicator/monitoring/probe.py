@@ -10,16 +10,13 @@ import math
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Generic, TypeVar
 
 from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
 from accord.system.clock import call_in_thread
 
-T = TypeVar("T")
 
-
-class Probe(Generic[T]):
+class Probe[T]:
     """Runs ``query`` on a thread of its own, at most once at a time. Thread-safe."""
 
     def __init__(self, query: Callable[[], T], clock: Clock) -> None:

@@ -6,7 +6,6 @@ Tasks are changed many at a time, so they have their own loop in ``task_updater`
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 from accord.core.model.errors import Unavailable
 from accord.ports.store import KeyValue, KeyValueStore
@@ -16,10 +15,8 @@ MAX_ATTEMPTS = 50
 this many concurrent writers all get through.
 """
 
-T = TypeVar("T")
 
-
-def update_value(
+def update_value[T](
     store: KeyValueStore,
     key: str,
     change: Callable[[bytes | None], tuple[bytes | None, T]],

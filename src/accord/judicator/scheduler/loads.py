@@ -7,13 +7,11 @@ thrown into it. The answer is committed state, so it lacks the changes of the cu
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from accord.core.model.ids import BatchId, ExecutorName, TaskId, UserName
-
-T = TypeVar("T")
 
 
 class LoadTasks(msgspec.Struct, frozen=True):
@@ -74,5 +72,5 @@ Load = (
     | LoadBatchByKey
     | LoadPoolAssignments
 )
-Loading = Generator[Load, Any, T]
+type Loading[T] = Generator[Load, Any, T]
 """A computation that returns ``T`` once its loads are answered."""

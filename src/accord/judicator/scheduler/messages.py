@@ -24,7 +24,7 @@ R = TypeVar("R")
 """The type of a reply. If it were covariant, mypy would let the scheduler answer with any object."""
 
 
-class Message(msgspec.Struct, Generic[R], frozen=True):
+class Message(msgspec.Struct, Generic[R], frozen=True):  # noqa: UP046  # it would infer the variance
     """A request to the scheduler. Its reply has the type ``R``, and is sent after the commit."""
 
 

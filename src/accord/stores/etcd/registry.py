@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -18,8 +17,6 @@ from accord.stores.etcd.client import (
     if_equal,
     put_operation,
 )
-
-_T = TypeVar("_T")
 
 _JUDICATORS_PREFIX = "accord/judicators/"
 _LEADER_KEY = "accord/leader"
@@ -134,7 +131,7 @@ _int_decoder = msgspec.json.Decoder(int)
 _term_decoder = msgspec.json.Decoder(_Term)
 
 
-def _decode(key: str, value: bytes, decoder: msgspec.json.Decoder[_T]) -> _T:
+def _decode[T](key: str, value: bytes, decoder: msgspec.json.Decoder[T]) -> T:
     try:
         return decoder.decode(value)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from pymongo import DeleteOne, ReplaceOne, UpdateOne
 from pymongo.client_session import ClientSession
@@ -31,7 +31,6 @@ from accord.stores.mongodb.client import Client, discard_connections
 from accord.stores.paging import SearchTimeout
 from accord.system.clock import SystemClock, SystemIds
 
-T = TypeVar("T")
 Document = dict[str, Any]
 DocumentCollection = Collection[Document]
 WriteOperation = UpdateOne | ReplaceOne[Document] | DeleteOne
@@ -110,11 +109,11 @@ class Database:
         """Return a session whose reads all see the snapshot of its first read."""
         return self._client.start_session(snapshot=True)
 
-    def read(self, operation: Callable[[], T], timeout: float = FAILOVER_TIMEOUT_SECONDS) -> T:
+    def read[T](self, operation: Callable[[], T], timeout: float = FAILOVER_TIMEOUT_SECONDS) -> T:
         """Return the result of ``operation``, retrying it if a failover or overload interrupts it."""
         return self._retry_and_translate(operation, _is_interruption, timeout)
 
-    def read_snapshot(self, operation: Callable[[ClientSession], T]) -> T:
+    def read_snapshot[T](self, operation: Callable[[ClientSession], T]) -> T:
         """Return the result of ``operation``, which gets a snapshot session.
 
         It is retried after a failover or overload.
@@ -129,7 +128,7 @@ class Database:
     write = read
     """Runs a write with the same retries as ``read``. Use it only for single, idempotent writes."""
 
-    def transact(
+    def transact[T](
         self, work: Callable[[ClientSession], T], conflict_timeout: float = FAILOVER_TIMEOUT_SECONDS
     ) -> T:
         """Run ``work`` in a transaction that commits at most once.
@@ -173,7 +172,7 @@ class Database:
         if sessions:  # an empty list would mean all sessions
             self.write(lambda: admin.command("killSessions", sessions))
 
-    def _retry_and_translate(
+    def _retry_and_translate[T](
         self,
         call: Callable[[], T],
         is_retryable: Callable[[PyMongoError], bool],
@@ -185,7 +184,7 @@ class Database:
         except PyMongoError as error:
             raise _translate_error(error) from error
 
-    def _retry(
+    def _retry[T](
         self,
         call: Callable[[], T],
         is_retryable: Callable[[PyMongoError], bool],

@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TypeVar
 
 import msgspec
 from pymongo import UpdateOne
@@ -15,8 +14,6 @@ from pymongo.client_session import ClientSession
 from accord.core.model.ids import ExecutorName
 from accord.stores.mongodb.database import Database, Document, bulk_write
 from accord.stores.records import KEY_VALUES, Key, RecordStore, Row, Table, take_page
-
-T = TypeVar("T")
 
 
 class MongoRecordStore(RecordStore[ClientSession]):
@@ -74,7 +71,7 @@ class MongoRecordStore(RecordStore[ClientSession]):
         documents = self._database.read(lambda: list(self._database[table.name].find(where)))
         return [to_row(table, document) for document in documents]
 
-    def _transact(self, work: Callable[[ClientSession], T]) -> T:
+    def _transact[T](self, work: Callable[[ClientSession], T]) -> T:
         return self._database.transact(work)
 
     def _get_rows(self, tx: ClientSession, table: Table, keys: Collection[Key]) -> dict[Key, Row]:

@@ -8,14 +8,11 @@ import functools
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import closing
-from typing import TypeVar
 
 from accord.core.model.ids import ExecutorName
 from accord.stores.records import Key, RecordStore, Row, Table, take_page
 from accord.stores.sqlite.database import ReaderPool
 from accord.stores.sqlite.writer import GroupCommitWriter
-
-T = TypeVar("T")
 
 SCAN_KEY_VALUES_SQL = (
     "SELECT name, value FROM key_values "
@@ -68,7 +65,7 @@ class SqliteRecordStore(RecordStore[sqlite3.Connection]):
         with self._readers.snapshot() as db:
             return [row for value in values for row in db.execute(query, (value,))]
 
-    def _transact(self, work: Callable[[sqlite3.Connection], T]) -> T:
+    def _transact[T](self, work: Callable[[sqlite3.Connection], T]) -> T:
         return self._writer.execute(work)
 
     def _get_rows(

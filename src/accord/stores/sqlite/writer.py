@@ -14,15 +14,12 @@ import sqlite3
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from accord.core.model.errors import Unavailable
 from accord.stores.directory import Ballast
 from accord.stores.sqlite.database import is_disk_full, translate_error
 from accord.system import logs
-
-A = TypeVar("A")
-T = TypeVar("T")
 
 MAX_JOBS_PER_COMMIT = 1000
 """The most writes in one commit. This limits the latency of the first job in a commit."""
@@ -34,7 +31,7 @@ write-ahead log.
 _log = logs.get_logger("store")
 
 
-class _Job(Generic[T]):
+class _Job[T]:
     """One caller's write and its result. It may be run again after a rollback."""
 
     def __init__(
@@ -61,7 +58,7 @@ def _run_jobs(db: sqlite3.Connection, jobs: Sequence[_Job[Any]]) -> None:
         job.result = result
 
 
-def _call_each(
+def _call_each[T](
     db: sqlite3.Connection, calls: Sequence[Callable[[sqlite3.Connection], T]]
 ) -> list[T]:
     return [call(db) for call in calls]
@@ -96,7 +93,7 @@ class GroupCommitWriter:
         self._thread = threading.Thread(target=self._writer_loop, name="store-writer", daemon=True)
         self._thread.start()
 
-    def execute(self, run: Callable[[sqlite3.Connection], T]) -> T:
+    def execute[T](self, run: Callable[[sqlite3.Connection], T]) -> T:
         """Call ``run`` in the next commit and return its result once that is durable.
 
         Errors from ``run`` or the database are raised as an AccordError, such as Unavailable or Corrupt.
@@ -113,7 +110,7 @@ class GroupCommitWriter:
         """Call ``run`` in a later commit, without waiting. Best effort."""
         self.enqueue_batched(_call_each, run)
 
-    def enqueue_batched(
+    def enqueue_batched[A, T](
         self,
         run_batch: Callable[[sqlite3.Connection, Sequence[A]], Sequence[T]],
         argument: A,

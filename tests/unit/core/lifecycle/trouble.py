@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from accord.core.lifecycle.events import CancelRequested, Event, Lost, Tick, Unsendable
 from accord.core.lifecycle.status import reason_of, status_of
@@ -78,14 +78,12 @@ ACTIONS: Sequence[tuple[int, str, Mapping[str, Sequence[Any]]]] = (
     (1, "slow_judicator_writes", _INDEX),
 )
 
-T = TypeVar("T")
-
 
 class NothingToPick(Exception):
     """The action has no possible target in the current state."""
 
 
-def pick(items: Sequence[T], index: int) -> T:
+def pick[T](items: Sequence[T], index: int) -> T:
     if not items:
         raise NothingToPick
     return items[index % len(items)]

@@ -11,7 +11,7 @@ import glob
 import posixpath
 import shlex
 from collections.abc import Collection, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from flask import Blueprint, Response, abort, request
 from pydantic import BaseModel, Field, ValidationError
@@ -57,7 +57,6 @@ _UNSUPPORTED_PATHS = frozenset(
     }
 )
 
-Model = TypeVar("Model", bound=BaseModel)
 
 blueprint = Blueprint(API_NAME, __name__)
 
@@ -77,7 +76,7 @@ def _reject_unsupported_path() -> None:
         )
 
 
-def parse_part(model: type[Model], value: object, *location: str | int) -> Model:
+def parse_part[Model: BaseModel](model: type[Model], value: object, *location: str | int) -> Model:
     """Validate the part of the request's body at ``location``. Aborts with status 422 if it is invalid."""
     try:
         return model.model_validate(value)

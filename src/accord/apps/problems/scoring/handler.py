@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import partial
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from cachetools import LRUCache
@@ -91,7 +91,6 @@ _TASKS_PER_READ = 100
 _MAX_CACHE_ENTRIES = 1000
 _MAX_CACHED_RESULTS = 100_000
 
-T = TypeVar("T")
 replace = msgspec.structs.replace
 
 
@@ -132,7 +131,7 @@ class ScoreHandler(ScoreCalls):
         students = {*self._students_of(target)}
         return [attempt for attempt in attempts if attempt.user in students]
 
-    def _cached(self, key: Hashable, target: Target, compute: Callable[[Adjustments], T]) -> T:
+    def _cached[T](self, key: Hashable, target: Target, compute: Callable[[Adjustments], T]) -> T:
         """Return the result of ``compute``, cached until the target or its tasks, students or
         adjustments change.
         """

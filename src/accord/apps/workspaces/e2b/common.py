@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import datetime
-from typing import TypeVar
 
 import msgspec
 from flask import Response, g, request
@@ -19,7 +18,6 @@ from accord.gateway.buffers import Buffer, OverBudget
 from accord.gateway.http.auth import current_caller
 from accord.gateway.http.errors import RETRY_AFTER_SECONDS, STATUS_BY_CODE
 
-T = TypeVar("T")
 ENVD_VERSION = "0.6.13"
 """The version of E2B's sandbox daemon (envd) that Accord reports. Clients choose features by it."""
 ENVD_PORT = 49983
@@ -44,7 +42,7 @@ class Body(msgspec.Struct, rename="camel", forbid_unknown_fields=True, kw_only=T
     """A request's JSON. A field that Accord does not know could matter, so it is refused."""
 
 
-def parse_body(body_type: type[T], data: bytes | None = None) -> T:
+def parse_body[T](body_type: type[T], data: bytes | None = None) -> T:
     """Return the request's body, or else ``data``. Raises Invalid."""
     data = read_body() if data is None else data
     try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
-from typing import IO, TypeVar
+from typing import IO
 
 from msgspec.structs import replace
 
@@ -20,7 +20,6 @@ from accord.ports.calls import Channel
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.stub import JudicatorStub
 
-T = TypeVar("T")
 _OUTAGE_TIMEOUT_SECONDS = 60.0
 _POLL_SECONDS = 3.0
 _MAX_CONCURRENT_REPLIES = 8
@@ -57,7 +56,7 @@ class Judicators:
         self.stop = threading.Event()
         """Setting this event ends all retries, except those of uploads, which end with their workspace."""
 
-    def _outlast_outage(self, call: Callable[[], T], cancel: threading.Event | None = None) -> T:
+    def _outlast_outage[T](self, call: Callable[[], T], cancel: threading.Event | None = None) -> T:
         """Retry a call while the judicators are unavailable.
 
         Retries end when ``cancel`` is set or, if it is None, after a timeout.

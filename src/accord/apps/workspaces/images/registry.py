@@ -16,7 +16,7 @@ import socket
 import ssl
 import sys
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from typing import Annotated, Protocol, TypeVar
+from typing import Annotated, Protocol
 from urllib.parse import urlencode, urljoin, urlsplit
 
 import msgspec
@@ -70,8 +70,6 @@ _MAX_ZSTD_RATIO = 100
 _ALWAYS_ALLOWED_ZSTD_BYTES = 16 << 20
 _ZSTD_OPTIONS: dict[int, int] = {zstd.DecompressionParameter.window_log_max: 25}
 """The decoder's window takes at most 32 MiB."""
-
-T = TypeVar("T")
 
 
 class _Platform(msgspec.Struct):
@@ -214,7 +212,7 @@ class Repository:
         image = parse_image(own, "", (), blobs.__getitem__, documents.__getitem__)
         return replace(image, repository=self._name, pulled_count=len(image.layers)), document
 
-    def download(
+    def download[T](
         self,
         image: Image,
         layer: Content,
@@ -439,7 +437,7 @@ def _choose_platform(entries: Sequence[_Descriptor], architecture: str) -> _Desc
     raise ValueError(f"it has no version for linux/{architecture}")
 
 
-def _retry_corrupt(download: Callable[[], T], observer: PullObserver) -> T:
+def _retry_corrupt[T](download: Callable[[], T], observer: PullObserver) -> T:
     for failures in range(1, _MAX_CORRUPT_DOWNLOADS):
         try:
             return download()

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from functools import partial
 from types import MappingProxyType
-from typing import IO, Annotated, Any, TypeVar, cast
+from typing import IO, Annotated, Any, cast
 
 import msgspec
 
@@ -157,10 +157,7 @@ class TasksIn(msgspec.Struct, frozen=True, kw_only=True):
     """The tasks, in order."""
 
 
-T = TypeVar("T", bound=msgspec.Struct)
-
-
-def parse_batch_document(document: object, type_: type[T]) -> T:
+def parse_batch_document[T: msgspec.Struct](document: object, type_: type[T]) -> T:
     """Convert a batch document to ``type_``, leaving its tasks unparsed. Raises Invalid."""
     if not isinstance(document, dict):
         raise Invalid('A batch is a JSON object. Send one, such as {"tasks": [...]}.')

@@ -7,7 +7,6 @@ stream, an error reports the line, how many tasks were added, and how to resume.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TypeVar
 
 import msgspec
 from werkzeug.exceptions import BadRequest
@@ -35,7 +34,6 @@ from accord.ports.judicator import Judicator
 
 _TASK_OVERHEAD_BYTES = 2048
 """Roughly how much larger a task is on the wire than as submitted."""
-ErrorT = TypeVar("ErrorT", bound=AccordError)
 
 
 def add_list(writer: BatchWriter, tasks: Sequence[NewTask], first: int, *, close: bool) -> Batch:
@@ -159,7 +157,9 @@ def _with_resume_advice(error: AccordError, writer: BatchWriter, key: str | None
     return error
 
 
-def _with_progress(error: ErrorT, writer: BatchWriter, already_added: int = 0) -> ErrorT:
+def _with_progress[ErrorT: AccordError](
+    error: ErrorT, writer: BatchWriter, already_added: int = 0
+) -> ErrorT:
     if writer.batch is not None:
         error.fields["batch"] = writer.batch.id
     error.fields["added"] = already_added + writer.stored_count

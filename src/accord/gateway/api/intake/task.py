@@ -16,7 +16,7 @@ import types
 import typing
 from collections.abc import Callable, Container, Iterable, Mapping, Sized
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -757,7 +757,6 @@ def submitted_path(field: str, document: Any) -> str:
 # and the type are walked together first, to reject unknown fields (with a suggestion) and to
 # load contents.
 
-T = TypeVar("T", bound=msgspec.Struct)
 LoadContent = Callable[[object, str], Content]
 """Converts the JSON value at a field path to a Content. Raises Invalid."""
 
@@ -780,7 +779,7 @@ class _ConvertOptions(msgspec.Struct, frozen=True):
     strict: bool
 
 
-def convert_document(
+def convert_document[T: msgspec.Struct](
     document: object, type_: type[T], load_content: LoadContent, *, lax: bool = False
 ) -> T:
     """Convert a document to a struct. ``lax`` accepts numbers as strings, as forms send them.

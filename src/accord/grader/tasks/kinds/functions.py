@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from abc import abstractmethod
 from collections.abc import Collection, Mapping, Sequence
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -23,8 +22,6 @@ from accord.grader.tasks.kinds.base import (
 
 FIRST_SUITE_LINE = 2
 """In the code from ``write_chunked_test``."""
-
-T = TypeVar("T")
 
 
 class FunctionTests(Tests, frozen=True, kw_only=True):
@@ -89,7 +86,7 @@ class FunctionTests(Tests, frozen=True, kw_only=True):
         return _arrange_parts(self.list_part_cases(mode), mode.stage)
 
 
-def _arrange_parts(parts: Sequence[T], stage: Stage) -> list[T]:
+def _arrange_parts[T](parts: Sequence[T], stage: Stage) -> list[T]:
     first, *rest = parts
     return [*rest, first] if stage is Stage.APART_AFTER_TIMEOUT else [first, *rest]
 
