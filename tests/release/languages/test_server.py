@@ -35,7 +35,7 @@ def test_an_installed_python_forks_runs_tests_and_checks_and_is_not_trusted_when
             checker = {"type": "program", "language": "python", "source": source}
             assert client.run("import __pypy__", language="pypy", expected=checker).ok
 
-            (package,) = server.data.glob("executor/**/layers/*/lib/python3.14/json")
+            (package,) = server.data.glob("executor/**/layers/*/lib/python3.15/json")
             shutil.rmtree(package)
             assert client.run("import json", language="python").verdict in ("ok", None)
     finally:

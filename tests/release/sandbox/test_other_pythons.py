@@ -1,25 +1,27 @@
-"""The fork server works with the system Python of other distributions than the one that runs the tests.
+"""Sandboxes work with the system Python of other distributions than the one that runs the tests.
 
-It depends on details of CPython's startup and shutdown, which change with each version. Each version is
-laid over /usr in a private mount namespace, and the fork server's tests run there.
+The fork server depends on details of CPython's startup and shutdown, which change with each version. Each
+version is laid over /usr in a private mount namespace, and other tests run there.
 """
 
 from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
-from tests.integration.sandbox import test_fork_server, test_module_cache
+from tests.integration.executor import test_function_tests
+from tests.integration.sandbox import test_attacks, test_fork_server, test_module_cache
 from tests.support.conda_programs import install_for_tests
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.timeout(900), pytest.mark.requires("mounts")]
 
-VERSIONS = ("3.10", "3.12", "3.13", "3.14")
-"""Those of Ubuntu 22.04, Ubuntu 24.04, Debian 13 and Ubuntu 26.04."""
-TEST_FILES = (
+VERSIONS = ("3.10", "3.12", "3.13", "3.14", "3.15")
+"""Those of Ubuntu 22.04, Ubuntu 24.04, Debian 13 and Ubuntu 26.04, and the newest."""
+FORK_SERVER_TESTS = (
     test_fork_server.__file__,
     test_module_cache.__file__,
     str(Path(__file__).with_name("with_numpy.py")),
@@ -35,9 +37,8 @@ exec "$@"
 """The layer is a copy, because the original may be inside /usr, and layers must not overlap."""
 
 
-@pytest.mark.parametrize("version", VERSIONS)
-@pytest.mark.requires("mounts")
-def test_the_fork_server_works_with_another_system_python(version, tmp_path):
+def run_tests(version: str, files: Sequence[str], tmp_path: Path) -> str:
+    """Run test files with that version as the system's Python, and return the output. They must pass."""
     if sys.base_prefix == "/usr":
         pytest.skip("The tests themselves run on the Python that would be replaced.")
     prefix = install_for_tests(f"python-{version}", f"python {version}.*", "numpy").parent
@@ -45,8 +46,17 @@ def test_the_fork_server_works_with_another_system_python(version, tmp_path):
     compile_all = [f"{prefix}/bin/python3", "-m", "compileall", "-q", "-x", "site-packages|test"]
     subprocess.run([*compile_all, prefix / f"lib/python{version}"], check=True)
     argv = ["unshare", "--mount", "sh", "-ec", _OVERLAY_SCRIPT, str(prefix), str(tmp_path)]
-    argv += [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *TEST_FILES]
+    argv += [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *files]
     process = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert process.returncode == 0, process.stdout[-8000:] + process.stderr
     assert process.stdout.startswith(f"Python {version}.")
-    assert "skipped" not in process.stdout
+    return process.stdout
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_the_fork_server_works_with_another_system_python(version, tmp_path):
+    assert "skipped" not in run_tests(version, FORK_SERVER_TESTS, tmp_path)
+
+
+def test_all_backends_and_function_tests_work_with_the_newest_python(tmp_path):
+    run_tests(VERSIONS[-1], [test_attacks.__file__, test_function_tests.__file__], tmp_path)

@@ -148,7 +148,7 @@ def can_use_fork_server(
 
 @functools.lru_cache
 def encode_rlimits(limits: Limits, has_cgroup: bool) -> tuple[bytes, ...]:  # noqa: FBT001 - cache key
-    """Return ``number soft hard`` for each rlimit. They apply to each process separately."""
+    """Return ``number soft hard`` for each rlimit, with -1 for none. They apply to each process."""
     cpu_seconds = math.ceil(limits.cpu * _CPU_BACKSTOP_FACTOR) + 1
     stack_bytes = min(limits.memory, MAX_STACK_BYTES)
     # The kernel caps a uid's in-flight descriptors (SCM_RIGHTS) at the sender's RLIMIT_NOFILE. Ours
@@ -169,4 +169,7 @@ def encode_rlimits(limits: Limits, has_cgroup: bool) -> tuple[bytes, ...]:  # no
     if not has_cgroup:  # a cgroup does this better: RLIMIT_NPROC also counts other containers
         processes = limits.processes + _INIT_PROCESSES
         rlimits[resource.RLIMIT_NPROC] = (processes, processes)
-    return tuple(b"%d %d %d" % (number, soft, hard) for number, (soft, hard) in rlimits.items())
+    return tuple(
+        b"%d %d %d" % (number, soft, -1 if hard == resource.RLIM_INFINITY else hard)
+        for number, (soft, hard) in rlimits.items()
+    )

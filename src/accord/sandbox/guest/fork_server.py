@@ -43,7 +43,7 @@ _MAY_BE_ARCHIVE = 2
 """The frame size and the two flags above must match native_init.c."""
 _PACKAGES_DIR = "/env"
 _MODULES_TO_FINALIZE = ("sys", "builtins", "__main__")
-_CAN_EXIT_FAST = (3, 10) <= sys.version_info < (3, 15)
+_CAN_EXIT_FAST = (3, 10) <= sys.version_info < (3, 16)
 """``_FastExit`` relies on the order of interpreter shutdown, which was verified for these versions."""
 _RETURN_OPCODE = compile("", "", "exec").co_code[-2]
 """The instruction with which a module ends."""

@@ -36,7 +36,7 @@ import resource
 import time
 
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
-from accord.sandbox.guest.privileges import Confinement, RootConfinement
+from accord.sandbox.guest.privileges import Confinement, RootConfinement, decode_rlimit
 from accord.sandbox.guest.safe_paths import BadPath, SafeDirectory, split_path
 from accord.sandbox.guest.snapshot import restore, save
 from accord.sandbox.guest.unzip import (
@@ -330,7 +330,10 @@ class _RunRequest:
         self.recorded = header[3] == b"1"
         self.argv = rest[:argc]
         self.env = dict(pair.split(b"=", 1) for pair in rest[argc : argc + envc])
-        self.rlimits = [tuple(map(int, item.split(b" "))) for item in rest[argc + envc :]]
+        self.rlimits = [
+            (int(number), decode_rlimit(int(soft)), decode_rlimit(int(hard)))
+            for number, soft, hard in map(bytes.split, rest[argc + envc :])
+        ]
         self.fds = frame.fds
 
 

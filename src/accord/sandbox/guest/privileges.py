@@ -10,6 +10,7 @@ from __future__ import annotations
 import _ctypes
 import _signal  # type: ignore[import-not-found]  # built in; signal itself costs 5 ms
 import os
+import resource
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,6 +21,11 @@ _MAX_CAPABILITIES = 64
 _CAPSET_HEADER = (0x2008_0522).to_bytes(4, "little") + bytes(4)
 """The header for capset(2): _LINUX_CAPABILITY_VERSION_3, and pid 0 for the caller."""
 RLIMIT_NPROC = 6
+
+
+def decode_rlimit(value: int) -> int:
+    """Turn -1 into RLIM_INFINITY, which is positive from Python 3.15 on."""
+    return resource.RLIM_INFINITY if value == -1 else value
 
 
 def drop_capabilities() -> None:

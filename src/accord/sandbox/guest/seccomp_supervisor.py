@@ -23,6 +23,7 @@ import resource
 import struct
 
 from accord.sandbox.guest.landlock_versions import SCOPE_VERSION, TRUNCATE_VERSION
+from accord.sandbox.guest.privileges import decode_rlimit
 from accord.sandbox.guest.process_signals import signal_descendant
 from accord.sandbox.guest.process_tree import descendants
 from accord.sandbox.guest.shared_memory import SharedMemoryFiles, parse_shm_name
@@ -185,7 +186,7 @@ class CallSupervisor:
         if self._libc.prlimit(pid, number, None, limits) != 0:
             code = ctypes.get_errno()
             raise OSError(code, os.strerror(code))
-        return limits[0], limits[1]
+        return decode_rlimit(limits[0]), decode_rlimit(limits[1])
 
     def _admit_fork(self, pid: int) -> int:
         """Allow a new process. Raises BlockingIOError if the sandbox is at its limit."""

@@ -32,7 +32,7 @@ _COMPILE_SCRIPT = """
 import base64, importlib.util, json, marshal, sys
 modules, files = json.load(open("sources.json"))
 bundle = b""
-is_supported = sys.implementation.name == "cpython" and (3, 9) <= sys.version_info < (3, 15)
+is_supported = sys.implementation.name == "cpython" and (3, 9) <= sys.version_info < (3, 16)
 if is_supported and importlib.util.find_spec("_ctypes"):
     bundle = marshal.dumps([(name, compile(text, name, "exec", optimize=2)) for name, text in modules])
 head = importlib.util.MAGIC_NUMBER + bytes([1]) + bytes(11)
