@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import psutil
+from tests.support.running_server import offer_own_python
 
 from accord.boot.data_dir import DataLayout
 
@@ -27,9 +28,8 @@ def start_server(*options: str, data: str | None = None) -> Iterator[str]:
     with tempfile.TemporaryDirectory() as temp_dir:
         argv = [sys.executable, "-m", "accord", "up", "--json", "--port", "0"]
         argv += ["--data", data or temp_dir, *options]
-        with subprocess.Popen(
-            argv, stdout=subprocess.PIPE, text=True, env=private_env(temp_dir)
-        ) as process:
+        env = private_env(temp_dir) | offer_own_python()
+        with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True, env=env) as process:
             try:
                 assert process.stdout is not None
                 yield json.loads(process.stdout.readline())["url"]

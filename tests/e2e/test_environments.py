@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from accord.client import Client, NotFound
-from accord.client.environments import detect_target
+from accord.client.environments import create_environment, detect_target
 from accord.futures import Executor
 from tests.support.command_line import accord
 from tests.support.running_server import RunningServer
@@ -95,10 +95,12 @@ def test_commands_name_an_environment(
     assert result.returncode == 0, result.stderr
 
 
-def test_functions_have_an_environment_too(server: RunningServer, client: Client) -> None:
-    put_environment(client, "3.0")
+def test_functions_have_an_environment_too(
+    server: RunningServer, client: Client, wheel: Path
+) -> None:
+    create_environment(client, "sci", [str(wheel)], detect_target(client))
     with Executor(url=server.url, environment="sci", project=False) as executor:
-        assert executor.submit(lambda: __import__("tiny").version).result(100) == "3.0"
+        assert executor.submit(lambda: __import__("tiny").version).result(100) == "1.0"
 
 
 def test_packages_target_the_executors_architecture(

@@ -19,6 +19,7 @@ import psutil
 
 from accord.boot.data_dir import DataLayout
 from accord.client import Client, Conflict
+from accord.client.environments import LOCAL_PYTHON_VERSION
 from accord.client.model import UNFINISHED_STATUSES
 from accord.config import Settings
 from accord.core.model.ids import Digest
@@ -44,6 +45,16 @@ def clean_env(**extra: str) -> dict[str, str]:
         "ACCORD_EXECUTOR_FIRST_UID": str(OWN_SERVER_UID),
         **extra,
     }
+
+
+def offer_own_python() -> dict[str, str]:
+    """Return the variable with which an executor has this process's Python beside the machine's.
+
+    Functions then need no environment that brings the interpreter.
+    """
+    prefix = os.path.realpath(sys.base_prefix)
+    toolchain = {"name": f"python@{LOCAL_PYTHON_VERSION}", "mounts": [prefix]}
+    return {} if prefix == "/usr" else {"ACCORD_EXECUTOR_LANGUAGES": json.dumps([toolchain])}
 
 
 class GatewayClient:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import subprocess
 import sys
 import textwrap
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.running_server import RunningServer, clean_env
+from tests.support.requirements import require
+from tests.support.running_server import RunningServer, clean_env, offer_own_python
 
 
 class Lab:
@@ -43,6 +45,17 @@ class Lab:
             stdout, stderr = process.communicate()
         assert process.returncode == 0, stderr
         return stdout, stderr
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
+    """A server that has the caller's Python. The README's example runs on one that may lack it."""
+    require("sandbox")
+    running = RunningServer(tmp_path_factory.mktemp("server") / "data", (), **offer_own_python())
+    running.start()
+    running.restore()
+    yield running
+    running.stop()
 
 
 @pytest.fixture

@@ -458,7 +458,8 @@ def run_script(script: str, address: str) -> None:
 
 
 FORKED = """
-import os, sys
+import os, sys, warnings
+warnings.filterwarnings("ignore", "This process .* is multi-threaded")  # which is the point
 from accord.rpc.client import RemoteJudicator
 from tests.support.rpc_helpers import make_report
 client = RemoteJudicator(lambda: sys.argv[1:])

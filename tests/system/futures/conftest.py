@@ -9,7 +9,7 @@ from pathlib import Path
 import joblib
 import pytest
 
-from tests.support.running_server import RunningServer
+from tests.support.running_server import RunningServer, offer_own_python
 
 PACKAGES = str(Path(joblib.__file__).parent.parent)
 
@@ -21,6 +21,7 @@ def sci(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
         tmp_path_factory.mktemp("sci") / "data",
         ACCORD_SANDBOX_MOUNTS=json.dumps([{"source": PACKAGES}]),
         ACCORD_EXECUTOR_SLOTS="5",
+        **offer_own_python(),
     )
     running.start()
     yield running

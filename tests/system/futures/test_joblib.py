@@ -108,7 +108,9 @@ def test_a_cached_loop_of_any_length_runs_nothing_again(sci: RunningServer) -> N
 
 def test_scikit_learn_searches_a_grid_on_it(sci: RunningServer) -> None:
     features, labels = load_iris(return_X_y=True)
-    search = GridSearchCV(LogisticRegression(max_iter=500), {"C": [0.01, 1.0]}, cv=2, n_jobs=-1)
+    search = GridSearchCV(
+        LogisticRegression(max_iter=500), {"alpha": [1.0, 100.0]}, cv=2, n_jobs=-1
+    )
     search.fit(features, labels)
-    assert search.best_params_ == {"C": 1.0}
+    assert search.best_params_ == {"alpha": 1.0}
     assert search.score(features, labels) > 0.9

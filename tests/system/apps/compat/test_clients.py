@@ -43,6 +43,7 @@ def test_thousands_of_idle_connections_do_not_block_others(server):
 # -- SandboxFusion ---------------------------------------------------------------------------
 
 
+@pytest.mark.filterwarnings("ignore:.asyncio.iscoroutinefunction")  # the client calls it
 def test_the_client_of_sandbox_fusion_runs_programs(server):
     from sandbox_fusion import RunCodeRequest, RunStatus, run_code
 
