@@ -6,10 +6,12 @@ VENV := .venv
 PY := $(VENV)/bin/python
 SHELL := bash
 .SHELLFLAGS := -o pipefail -c
-# The Python of .python-version comes from conda-forge, unless the machine has it.
+# The Python of .python-version comes from conda-forge, unless the machine has it. Links are resolved, because those
+# of an active $(VENV) are deleted before it is set up again.
 PYTHON_VERSION := $(file < .python-version)
 FOUND_PYTHON := $(shell for name in $(PYTHON) python$(PYTHON_VERSION); do \
-  $$name --version 2>/dev/null | grep -qF ' $(PYTHON_VERSION).' && echo $$name && break; done)
+  $$name --version 2>/dev/null | grep -qF ' $(PYTHON_VERSION).' && \
+  $$name -c 'import os, sys; print(os.path.realpath(sys.executable))' && break; done)
 DOWNLOADED_PYTHON := $(if $(FOUND_PYTHON),,$(VENV)/python)
 BASE_PYTHON := $(or $(FOUND_PYTHON),$(DOWNLOADED_PYTHON)/bin/python$(PYTHON_VERSION))
 INSTALL := $(PY) -m pip install --disable-pip-version-check -c constraints.txt
@@ -85,12 +87,15 @@ $(VENV)/python:
 	@$@-installer/bin/python -m pip install --disable-pip-version-check --quiet -c constraints.txt py-rattler
 	@PYTHONPATH=src $@-installer/bin/python -m accord.programs.conda_forge $@ '$(abspath $@)' '' 'python $(PYTHON_VERSION).*'
 	@rm -r $@-installer
+	@# It must trust the same certificates as the machine's Python, such as a proxy's.
+	@bundle=$$($(PYTHON) -c 'import ssl; print(ssl.get_default_verify_paths().openssl_cafile)'); \
+	  [ ! -e "$$bundle" ] || ln -sf "$$bundle" $@/ssl/cert.pem
 
 $(RUN): pyproject.toml constraints.txt .python-version | $(DOWNLOADED_PYTHON)
 	@echo 'Setting up $(VENV) with the runtime dependencies (160 MB, about a minute) ...'
 	@# venv would keep the links to a previous Python.
 	@rm -f $(VENV)/bin/python*
-	@$(BASE_PYTHON) -m venv $(VENV)
+	@'$(BASE_PYTHON)' -m venv $(VENV)
 	@$(INSTALL) -e '.[server]' | $(PROGRESS)
 	@echo '  compiling'
 	@$(PY) -m compileall -q src
@@ -179,7 +184,7 @@ $(WEBSITE)/.tried: $(EDITOR_SOURCES) $(DOCS_SOURCES)
 .SECONDARY: $(WEBSITE_TOOLS) $(WEBSITE)/node
 
 $(WEBSITE_TOOLS): pyproject.toml constraints.txt .python-version | $(DOWNLOADED_PYTHON)
-	@$(BASE_PYTHON) -m venv --clear $(@D)
+	@'$(BASE_PYTHON)' -m venv --clear $(@D)
 	@$(WEBSITE_PY) -c 'import tomllib; file = tomllib.load(open("pyproject.toml", "rb")); \
 	  print(*file["project"]["dependencies"], *file["dependency-groups"]["website"], sep="\n")' > $@.txt
 	@$(WEBSITE)/tools/bin/python -m pip install --disable-pip-version-check --quiet --no-compile -c constraints.txt -r $@.txt
@@ -244,29 +249,17 @@ $(APIS):
 	for package in *.deb; do dpkg-deb -x "$$package" $@.new || exit 1; done && \
 	mv $@.new $@ && rm -r "$$folder"
 
-# CPython's own tests, for an interpreter that was installed without them. Installing Debian's package of them would
-# upgrade the system's Python.
-PYTHON_TESTS := /usr/local/share/accord-python-tests
-
-$(PYTHON_TESTS):
-	@if ! command -v apt-get >/dev/null || [ "$$(id -u)" != 0 ]; then exit 0; fi; \
-	package=$$($(PYTHON) -c 'import sys; print("libpython3.%d-testsuite" % sys.version_info.minor)'); \
-	folder=$$(mktemp -d) && cd "$$folder" && apt-get update -q && \
-	if apt-get download -q "$$package"; then dpkg-deb -x *.deb $@.new && mv $@.new $@; \
-	else echo "Debian has no $$package. The tests of accord.futures then need the interpreter's own." >&2; fi && \
-	rm -r "$$folder"
-
 # No lock file: it would name the registry that was used.
 NODE_PACKAGES := tests/support/node/node_modules/.installed
 
 $(NODE_PACKAGES): tests/support/node/package.json | debian-packages
-	cd tests/support/node && npm install --silent --no-package-lock --no-audit --no-fund --ignore-scripts
+	cd tests/support/node && npm install --loglevel=error --engine-strict --no-package-lock --no-audit --no-fund --ignore-scripts
 	@touch $@
 
 deps-system: debian-packages $(NODE_PACKAGES) ## Install the Debian and npm packages for the full test suite (as root)
 
 # Java's package fails to install without a directory for manual pages, which slim images lack.
-debian-packages: $(APIS) $(PYTHON_TESTS)
+debian-packages: $(APIS)
 	@missing=; for pair in $(TOOLS); do \
 	  command -v "$${pair%%:*}" >/dev/null || [ -f "$${pair%%:*}" ] || missing="$$missing $${pair##*:}"; done; \
 	$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || missing="$$missing python3-venv"; \

@@ -7,23 +7,30 @@
 #
 # The image contains mongod, which has its own license, the Server Side Public License.
 
-FROM docker.io/library/debian:bookworm-slim AS editor
-RUN apt-get update \
- && apt-get install -y --no-install-recommends ca-certificates npm
-COPY editor/editor.js editor/package.json editor/package-lock.json /src/editor/
-RUN cd /src/editor && npm ci --no-audit --no-fund && npm run build
-
+# Debian's Python and Node.js are too old, so these are conda-forge's.
 FROM docker.io/library/debian:bookworm-slim AS build
 RUN apt-get update \
  && apt-get install -y --no-install-recommends ca-certificates python3 python3-venv
 # Listed explicitly, so that a stray key file never ends up in a layer or the build cache.
-COPY constraints.txt LICENSE pyproject.toml README.md /src/
+COPY .python-version constraints.txt LICENSE pyproject.toml README.md /src/
 COPY src /src/src
-COPY --from=editor /src/src /src/src
+RUN python3 -m venv /opt/installer \
+ && /opt/installer/bin/pip install --no-cache-dir -c /src/constraints.txt py-rattler \
+ && export PYTHONPATH=/src/src PYTHONDONTWRITEBYTECODE=1 \
+ && /opt/installer/bin/python -m accord.programs.conda_forge /opt/node /opt/node '' 'nodejs 26.*' \
+ && /opt/installer/bin/python -m accord.programs.conda_forge /opt/python /opt/python '' "python $(cat /src/.python-version).*" \
+ && ln -sf /etc/ssl/certs/ca-certificates.crt /opt/python/ssl/cert.pem
+COPY editor/editor.js editor/package.json editor/package-lock.json /src/editor/
+RUN cd /src/editor \
+ && export PATH="/opt/node/bin:$PATH" NODE_USE_SYSTEM_CA=1 \
+ && npm ci --no-audit --no-fund \
+ && npm run build
 # Tools that judicators need to start and stop executors. Without Kubernetes, the image is 130 MB smaller.
 ARG SCALERS="kubernetes,swarm"
-RUN python3 -m venv /opt/accord \
+RUN /opt/python/bin/python3 -m venv /opt/accord \
  && /opt/accord/bin/pip install --no-cache-dir -c /src/constraints.txt "/src[server${SCALERS:+,$SCALERS}]"
+# The services cannot write there, so they would compile the standard library at every start.
+RUN /opt/python/bin/python3 -m compileall -q -x /test/ /opt/python/lib/python3.*/
 # An executor needs this for its full speed if TOOLCHAINS has no C compiler.
 RUN /opt/accord/bin/python -m accord.sandbox.launch.native_library
 # Debian has no MongoDB, and MongoDB's own image is built for a newer C library. This one is conda-forge's.
@@ -36,11 +43,12 @@ FROM docker.io/library/debian:bookworm-slim AS system
 # A named volume mounted at /var/lib/accord inherits this owner.
 RUN apt-get update \
  && apt-get install -y --no-install-recommends \
-    ca-certificates etcd-server python3 tini \
+    ca-certificates etcd-server tini \
  && rm -rf /var/lib/apt/lists/* \
  && useradd --uid 10001 --home-dir /var/lib/accord --create-home accord \
  && chmod 0700 /var/lib/accord \
  && install --directory --owner accord --group accord --mode 0700 /srv/authority /srv/tokens /srv/executor
+COPY --from=build /opt/python /opt/python
 COPY --from=build /usr/local/lib/accord /usr/local/lib/accord
 ENV PATH=/opt/accord/bin:/usr/local/bin:/usr/bin:/bin ACCORD_DATA=/var/lib/accord
 # website and API, judicator, debug service; etcd client and peer ports; MongoDB
@@ -63,7 +71,7 @@ ARG TOOLCHAINS="gcc g++ make python3"
 # They convert the LaTeX and PDF statements of uploaded problem packages, and take 200 MB.
 ARG CONVERTERS="pandoc poppler-utils"
 RUN apt-get update \
- && apt-get install -y --no-install-recommends bubblewrap libcap2-bin uidmap ${TOOLCHAINS} ${CONVERTERS} \
+ && apt-get install -y --no-install-recommends bubblewrap libcap2-bin python3 uidmap ${TOOLCHAINS} ${CONVERTERS} \
  && rm -rf /var/lib/apt/lists/*
 # The ids for the users in workspaces and autograders. An executor takes the first range if its container has
 # those ids. A pod with a user namespace has only 0 to 65535, so it takes the second.

@@ -20,21 +20,20 @@ concurrency:
 jobs:
   # The tests need Debian's packages, and root for namespaces, cgroups and a Docker engine.
   test:
-    name: ${{ matrix.name }}, Python ${{ matrix.python }}
+    name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     container:
-      image: python:${{ matrix.python }}-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init
       volumes: [/tmp] # the container's own file system is an overlay, which cannot hold images
     strategy:
       fail-fast: false
       matrix:
         include:
-          - { name: Tests, python: "3.11", command: make test }
-          - { name: Tests, python: "3.14", command: make test }
-          - { name: Merge gate, python: "3.11", command: make test-gate }
-          - { name: Coverage, python: "3.14", command: make coverage }
+          - { name: Tests, command: make test }
+          - { name: Merge gate, command: make test-gate }
+          - { name: Coverage, command: make coverage }
     steps:
       - uses: actions/checkout@v6
         with:
@@ -45,6 +44,9 @@ jobs:
         run: |
           setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
           if [ -e "$setting" ]; then echo 0 > "$setting"; fi
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: make deps-system
       - run: ${{ matrix.command }}
 
@@ -54,7 +56,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init
       volumes: [/tmp] # the container's own file system is an overlay, which cannot hold images
     steps:
@@ -68,6 +70,9 @@ jobs:
         run: |
           setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
           if [ -e "$setting" ]; then echo 0 > "$setting"; fi
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: make deps-system
       - run: make test-release
 

@@ -6,6 +6,8 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
+from tests.support.requirements import skip_missing_dependency
+
 CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
 _SLIM_DPKG_OPTIONS = (
     "force-unsafe-io",
@@ -29,3 +31,15 @@ def bootstrap_debian(suite: str, target: Path, packages: Sequence[str], *argumen
         stdin=subprocess.DEVNULL,
         check=True,
     )
+
+
+def unpack_packages(suite: str, architecture: str, target: Path, *packages: str) -> None:
+    """Extract packages and their dependencies into ``target``, and run none of their scripts."""
+    argv = ["mmdebstrap", "--variant=extract", f"--architectures={architecture}"]
+    argv += ["--skip=check/qemu"]  # it would look for a way to run the packages' scripts
+    argv += [f"--include={package}" for package in packages]
+    completed = subprocess.run(
+        [*argv, suite, target], stdin=subprocess.DEVNULL, capture_output=True, text=True
+    )
+    if completed.returncode != 0:
+        skip_missing_dependency(f"Cannot download {', '.join(packages)}: {completed.stderr}")

@@ -226,7 +226,8 @@ def test_the_image_holds_what_the_build_needs_and_one_user_owns_the_data():
     assert set(" ".join(copied).split()) == sent, "what else lies there may be a key"
     project = (root / "pyproject.toml").read_text(encoding="utf-8")
     editor = {"editor/editor.js", "editor/package.json", "editor/package-lock.json"}
-    assert {"pyproject.toml", "src", "constraints.txt", "README.md", "LICENSE", *editor} == sent
+    versions = {".python-version", "constraints.txt"}
+    assert {"pyproject.toml", "src", "README.md", "LICENSE", *editor, *versions} == sent
     assert 'readme = "README.md"' in project
     assert f"--uid {UID} --home-dir {DATA}" in DOCKERFILE
     assert f"USER {UID}:{UID}" in DOCKERFILE

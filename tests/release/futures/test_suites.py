@@ -6,12 +6,12 @@ import re
 import shutil
 import subprocess
 import sys
-import sysconfig
 from pathlib import Path
 
 import pytest
 
-from tests.support.requirements import skip_missing_dependency
+from accord.client.environments import LOCAL_PYTHON_VERSION
+from tests.support.debian import unpack_packages
 from tests.support.running_server import RunningServer, clean_env
 from tests.system.futures import conftest as fixtures
 from tests.system.futures.conftest import PACKAGES
@@ -19,9 +19,8 @@ from tests.system.futures.conftest import PACKAGES
 sci = fixtures.sci
 
 HERE = Path(__file__).parent
-OWN_TESTS = Path(sysconfig.get_path("stdlib"), "test")
-DEBIANS_TESTS = Path("/usr/local/share/accord-python-tests/usr/lib", OWN_TESTS.parent.name, "test")
-"""For an interpreter that does not ship them. See the Makefile."""
+DEBIAN_SUITE = "forky"
+"""A release with the Python of .python-version. Most builds of Python come without its tests."""
 REGISTER_BACKEND = f"""
 import functools, joblib, accord.joblib
 options = dict(environment=None, project=False, env=dict(PYTHONPATH={PACKAGES!r}))
@@ -41,15 +40,17 @@ def run_python(directory: Path, *argv: str, **env: str) -> str:
 
 
 @pytest.mark.timeout(600)
-def test_cpythons_executor_tests_pass(sci: RunningServer, tmp_path: Path) -> None:
-    found = [p for d in (OWN_TESTS, DEBIANS_TESTS) for p in d.glob("test_concurrent_futures*")]
-    if not found:
-        skip_missing_dependency("This Python has no executor tests. Run: make deps-system")
+@pytest.mark.requires("root", "mmdebstrap")
+def test_cpythons_executor_tests_pass(
+    sci: RunningServer, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    debian = tmp_path_factory.mktemp("debian") / "root"
+    unpack_packages(DEBIAN_SUITE, "amd64", debian, f"libpython{LOCAL_PYTHON_VERSION}-testsuite")
+
     # As a project of their own, so that the workers can import them.
-    shutil.copytree(OWN_TESTS / "support", tmp_path / "test" / "support")
-    (shutil.copytree if found[0].is_dir() else shutil.copy)(
-        found[0], tmp_path / "test" / found[0].name
-    )
+    for name in ("support", "test_concurrent_futures"):
+        source = debian / f"usr/lib/python{LOCAL_PYTHON_VERSION}/test" / name
+        shutil.copytree(source, tmp_path / "test" / name)
     (tmp_path / "test" / "__init__.py").touch()
     shutil.copy(HERE / "cpython_suite.py", tmp_path)
     output = run_python(tmp_path, "cpython_suite.py", ACCORD_URL=sci.url)

@@ -6,7 +6,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -15,10 +14,13 @@ import pytest
 
 from tests.support.paths import ROOT
 from tests.support.running_server import clean_env
+from tests.system.bare_machine import install_python
 
 pytestmark = pytest.mark.timeout(1800)
 
-TRAINER_PACKAGES = ("trl==1.21.0", "verl==0.9.1", "torch==2.14.1", "transformers==5.10.4")
+TRAINER_PACKAGES = ("trl==1.21.1", "verl==0.10.0", "torch==2.16.0", "transformers==5.18.0")
+TRAINER_PYTHON = "3.12"
+"""The newest that verl supports, and therefore the oldest that Accord does."""
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 METRICS = ("time_limit", "error", "no_code", "skipped")
 
@@ -28,7 +30,8 @@ def python(tmp_path_factory) -> Path:
     """A Python with the trainers and without the server's packages. ``TESTS_TRAINERS_VENV`` keeps it."""
     directory = Path(os.environ.get("TESTS_TRAINERS_VENV") or tmp_path_factory.mktemp("trainers"))
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    subprocess.run([sys.executable, "-m", "venv", directory], check=True)
+    base = install_python(TRAINER_PYTHON) / "bin/python3"
+    subprocess.run([base, "-m", "venv", directory], check=True)
     install = [str(directory / "bin/pip"), "install", "--quiet", "--no-compile"]
     subprocess.run([*install, *TRAINER_PACKAGES, *project["dependencies"]], check=True)
     return directory / "bin/python"

@@ -7,18 +7,19 @@ import io
 import json
 import shutil
 import subprocess
+import sys
 import tarfile
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from accord.client.environments import LOCAL_PYTHON_VERSION
 from tests.release.docker_engine import SOURCES, open_engine
 from tests.support.requirements import require
 
 BASE_IMAGE = "accord:base"
-_PACKAGE_DIR = "opt/accord/lib/python3.11/site-packages/accord"
-_IMAGE_PYTHON = "/usr/bin/python3"
-"""The machine runs the same Debian as the image, so its Python compiles modules for the image."""
+_PACKAGE_DIR = f"opt/accord/lib/python{LOCAL_PYTHON_VERSION}/site-packages/accord"
+"""Both the tests and the image run the Python of .python-version."""
 _MEDIA_TYPE = "application/vnd.oci.image.{}"
 
 
@@ -41,7 +42,7 @@ def pack_source(package: Path, scratch: Path) -> bytes:
     for copy in scratch.rglob("*.py"):
         if not (package / copy.relative_to(scratch)).exists():
             copy.unlink()
-    subprocess.run([_IMAGE_PYTHON, "-m", "compileall", "-q", scratch], check=True)
+    subprocess.run([sys.executable, "-m", "compileall", "-q", scratch], check=True)
     (scratch / ".wh..wh..opq").touch()  # hides the directory of the layers below
 
     def round_time_down(member: tarfile.TarInfo) -> tarfile.TarInfo:

@@ -24,8 +24,9 @@ import msgspec
 from accord.programs.locate import install_directory
 from accord.sandbox.launch.native_library import BUILD_COMMAND
 from tests.support.conda_programs import install_for_tests
+from tests.support.debian import unpack_packages
 from tests.support.paths import ROOT
-from tests.support.requirements import require, skip_missing_dependency
+from tests.support.requirements import require
 
 _SUITE = "trixie"
 _PYTHON_VERSION = "3.13"
@@ -92,31 +93,20 @@ def _build_once(name: str, inputs: object, build: Callable[[Path], None]) -> Pat
     return target
 
 
-def _unpack_packages(suite: str, architecture: str, target: Path, *packages: str) -> None:
-    argv = ["mmdebstrap", "--variant=extract", f"--architectures={architecture}"]
-    argv += ["--skip=check/qemu"]  # it would look for a way to run the packages' scripts
-    argv += [f"--include={package}" for package in packages]
-    completed = subprocess.run(
-        [*argv, suite, target], stdin=subprocess.DEVNULL, capture_output=True, text=True
-    )
-    if completed.returncode != 0:
-        skip_missing_dependency(f"Cannot download {', '.join(packages)}: {completed.stderr}")
-
-
 def _unpack_emulator(target: Path) -> None:
-    _unpack_packages(_SUITE, "amd64", target, "qemu-system-arm")
+    unpack_packages(_SUITE, "amd64", target, "qemu-system-arm")
 
 
 def _unpack_kernel(suite: str, target: Path) -> None:
     packages = target.with_name("packages")
-    _unpack_packages(suite, "arm64", packages, "linux-image-arm64")
+    unpack_packages(suite, "arm64", packages, "linux-image-arm64")
     (image,) = packages.glob("boot/vmlinuz-*")
     target.mkdir()
     image.rename(target / "vmlinuz")
 
 
 def _unpack_system(target: Path) -> None:
-    _unpack_packages(_SUITE, "arm64", target, *_SYSTEM_PACKAGES)
+    unpack_packages(_SUITE, "arm64", target, *_SYSTEM_PACKAGES)
     _compile_bytecode(target / f"usr/lib/python{_PYTHON_VERSION}")
 
 

@@ -1,6 +1,6 @@
 """The README's commands work on a machine without a compiler, with each Python and each restriction.
 
-All of ``make test`` runs only with Debian's Python and no restriction. A restriction can affect only
+All of ``make test`` runs only on Debian 13 without a restriction. A restriction can affect only
 ``make test-core``, because no other test starts a process.
 """
 
@@ -10,6 +10,7 @@ import shutil
 import pytest
 
 from accord.cli.admin.launcher import find_free_ports
+from accord.client.environments import LOCAL_PYTHON_VERSION
 from tests.support.machines import MACHINES
 from tests.support.readme import JOBS, find_block
 from tests.system.bare_machine import (
@@ -45,20 +46,22 @@ def test_both_commands_work_on_the_bare_machine(trixie):
 
 @pytest.mark.timeout(1200)
 def test_the_quick_start_works_with_the_oldest_python():
-    """The merge gate runs the tests with that version."""
+    """It only downloads Accord's Python, and runs the tasks."""
     with open_bare_machine("bookworm") as machine:
         assert machine.run("python3 --version").startswith("Python 3.11.")
         check_quick_start(machine, "debian")
 
 
 @pytest.mark.timeout(3600)
-def test_the_quick_start_and_the_tests_work_with_the_newest_python():
-    """conda-forge's build lacks several functions of ``os``, ``signal`` and ``fcntl``."""
-    with open_bare_machine("trixie", install_python("3.14")) as machine:
-        assert machine.run("python3 --version").startswith("Python 3.14.")
+@pytest.mark.parametrize("version", ["3.14", "3.15"])
+def test_the_quick_start_and_the_core_tests_work_without_a_python_in_usr(version):
+    """Tasks then run on Accord's own Python, which is downloaded only if the machine has another."""
+    with open_bare_machine("trixie", install_python(version)) as machine:
+        assert machine.run("python3 --version").startswith(f"Python {version}.")
         check_quick_start(machine, "debian")
+        assert ("python" in machine.run("ls .venv").split()) == (version != LOCAL_PYTHON_VERSION)
         assert "tasks can run in images" in machine.run(".venv/bin/accord doctor")
-        machine.run("make test-unit test-core", **describe_expected_skips("bwrap"))
+        machine.run("make test-core", **describe_expected_skips("bwrap"))
 
 
 @pytest.mark.timeout(1200)
