@@ -224,7 +224,7 @@ class LandlockConfinement(Confinement):
                 return self._sandbox_dir + b"/" + subdir + value[len(prefix) :]
         return value
 
-    def adjust_rlimits(self, rlimits: list[tuple[int, ...]]) -> list[tuple[int, ...]]:
+    def adjust_rlimits(self, rlimits: list[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
         """Adjust the process limit, so that the uid's processes outside the sandbox do not count against
         it.
 

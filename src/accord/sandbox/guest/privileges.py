@@ -52,7 +52,7 @@ class Confinement:
     def adjust_env(self, env: dict[bytes, bytes]) -> dict[bytes, bytes]:
         return env
 
-    def adjust_rlimits(self, rlimits: list[tuple[int, ...]]) -> list[tuple[int, ...]]:
+    def adjust_rlimits(self, rlimits: list[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
         """Return the program's rlimits as (number, soft, hard)."""
         return rlimits
 
@@ -88,7 +88,7 @@ class RootConfinement(Confinement):
         os.setresuid(0, self._uid, 0)  # so programs cannot signal, trace or limit the init
         drop_capabilities()
 
-    def adjust_rlimits(self, rlimits: list[tuple[int, ...]]) -> list[tuple[int, ...]]:
+    def adjust_rlimits(self, rlimits: list[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
         """Subtract the init from the process limit, because it does not count against the slot's uid."""
         return [
             (number, soft - 1, hard - 1) if number == RLIMIT_NPROC else (number, soft, hard)
