@@ -36,7 +36,8 @@ WEBSITE_PY := PYTHONPATH=src $(WEBSITE)/tools/bin/python
 HAS_NODE := $(shell command -v npm >/dev/null && node --version 2>/dev/null | awk -F '[v.]' '$$2 >= 26')
 NODE := $(if $(HAS_NODE),,$(WEBSITE)/node)
 # Unlike pip, Node ignores the certificates that the system or SSL_CERT_FILE adds, such as a proxy's.
-NPM := $(if $(NODE),PATH="$(abspath $(NODE))/bin:$$PATH" NODE_USE_SYSTEM_CA=1 )npm --loglevel=error --no-audit --no-fund --no-update-notifier
+NODE_EXTRA_CA_CERTS ?= $(or $(SSL_CERT_FILE),$(wildcard /etc/ssl/certs/ca-certificates.crt))
+NPM := $(if $(NODE),PATH="$(abspath $(NODE))/bin:$$PATH" NODE_EXTRA_CA_CERTS='$(NODE_EXTRA_CA_CERTS)' )npm --loglevel=error --no-audit --no-fund --no-update-notifier
 # Draws the diagrams of the documentation.
 MERMAID_VERSION := 13.0.0
 MERMAID := $(WEBSITE)/mermaid-$(MERMAID_VERSION).js

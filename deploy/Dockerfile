@@ -22,7 +22,7 @@ RUN python3 -m venv /opt/installer \
  && ln -sf /etc/ssl/certs/ca-certificates.crt /opt/python/ssl/cert.pem
 COPY editor/editor.js editor/package.json editor/package-lock.json /src/editor/
 RUN cd /src/editor \
- && export PATH="/opt/node/bin:$PATH" NODE_USE_SYSTEM_CA=1 \
+ && export PATH="/opt/node/bin:$PATH" NODE_EXTRA_CA_CERTS=/etc/ssl/certs/ca-certificates.crt \
  && npm ci --no-audit --no-fund \
  && npm run build
 # Tools that judicators need to start and stop executors. Without Kubernetes, the image is 130 MB smaller.
