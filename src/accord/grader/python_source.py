@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import copy
 import functools
 import itertools
 import os
@@ -53,6 +54,50 @@ def parse(code: str) -> ast.Module:
 def list_nodes(tree: ast.AST) -> tuple[ast.AST, ...]:
     """Return a tree's nodes, except constants. A test can have thousands, and is searched many times."""
     return tuple(node for node in ast.walk(tree) if not isinstance(node, ast.Constant))
+
+
+def unparse(tree: ast.AST) -> str:
+    """Return source that also compiles in a sandbox whose Python is older than this one.
+
+    Since PEP 701, ``ast.unparse`` may put the outer quotes or a backslash into an f-string's field.
+    Python 3.11 rejects both, so an f-string whose fields contain strings is written as calls.
+
+    >>> print(unparse(parse('''print(f"{x}", f"x: {d['x']!r:>9}")''')))
+    print(f'{x}', ''.join(['x: ', '{!r:{}}'.format(d['x'], f'>9')]))
+    """
+    if any(map(_has_string_in_field, ast.walk(tree))):
+        tree = _FStringExpander().visit(copy.deepcopy(tree))
+    return ast.unparse(tree)
+
+
+def _has_string_in_field(node: ast.AST) -> bool:
+    return isinstance(node, ast.JoinedStr) and any(
+        isinstance(inner, ast.JoinedStr)
+        or (isinstance(inner, ast.Constant) and isinstance(inner.value, str | bytes))
+        for field in ast.walk(node)
+        if isinstance(field, ast.FormattedValue)
+        for inner in ast.walk(field.value)
+    )
+
+
+class _FStringExpander(ast.NodeTransformer):
+    def visit_JoinedStr(self, node: ast.JoinedStr) -> ast.expr:
+        if not _has_string_in_field(node):
+            return node
+        parts = [self.visit(value) for value in node.values]
+        return _call_string_method("", "join", [ast.List(parts, ast.Load())])
+
+    def visit_FormattedValue(self, node: ast.FormattedValue) -> ast.expr:
+        template = "" if node.conversion == -1 else f"!{chr(node.conversion)}"
+        arguments = [self.visit(node.value)]
+        if node.format_spec:
+            template += ":{}"
+            arguments.append(self.visit(node.format_spec))
+        return _call_string_method(f"{{{template}}}", "format", arguments)
+
+
+def _call_string_method(text: str, method: str, arguments: list[ast.expr]) -> ast.Call:
+    return ast.Call(ast.Attribute(ast.Constant(text), method, ast.Load()), arguments, [])
 
 
 def find_syntax_error(code: str) -> str:
@@ -201,4 +246,4 @@ def extract_helpers(tree: ast.Module, wanted: Collection[str], excluded: Collect
         found = {n for n, bound in enumerate(bindings) if bound & (pending | {"*"})} - kept
         kept |= found
         pending = set[str]().union(*(list_read_names(tree.body[n]) for n in found)) - seen
-    return "\n".join(ast.unparse(tree.body[n]) for n in sorted(kept))
+    return "\n".join(unparse(tree.body[n]) for n in sorted(kept))

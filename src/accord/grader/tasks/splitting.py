@@ -189,7 +189,8 @@ def _split_check(body: Sequence[ast.stmt], checkers: Collection[str]) -> Iterato
     def put_into_check(part: Part) -> Part:
         shortened = copy.copy(check)
         shortened.body = python_source.parse(part.test).body
-        test = "\n".join(ast.unparse(shortened if node is check else node) for node in body)
+        statements = (shortened if node is check else node for node in body)
+        test = "\n".join(map(python_source.unparse, statements))
         return msgspec.structs.replace(part, test=test)
 
     return map(put_into_check, _split_assertions(check.body, inner))
@@ -200,7 +201,7 @@ def _split_assertions(body: Sequence[ast.stmt], assertions: Collection[ast.stmt]
     earlier: list[str] = []
     for node, setup in zip(body, _write_setup(body, assertions), strict=True):
         if node in assertions:
-            source = ast.unparse(node)
+            source = python_source.unparse(node)
             yield Part("\n".join([*earlier, source]), (PART_OPTION,), source)
         if setup:
             earlier.append(setup)
@@ -210,7 +211,7 @@ def _write_setup(body: Sequence[ast.stmt], assertions: Collection[ast.stmt]) -> 
     """Yield each statement as it runs in other tests. It is empty if they cannot depend on it."""
     variables: set[str] = set()
     for node in body:
-        source = ast.unparse(node)
+        source = python_source.unparse(node)
         if not isinstance(node, _DECLARATIONS):
             variables |= python_source.list_bound_names(node)
         if node in assertions:

@@ -120,5 +120,5 @@ def _find_expected_literal(script: str) -> str:
                 continue
         for operand in operands:
             if not python_source.list_read_names(operand):
-                return ast.unparse(operand)
+                return python_source.unparse(operand)
     return "True"
