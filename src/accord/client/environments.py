@@ -25,7 +25,7 @@ from accord.client.errors import AccordClientError, Forbidden
 
 LOCAL_PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 _LOCAL_MACHINE = {"arm64": "aarch64", "AMD64": "x86_64"}.get(platform.machine(), platform.machine())
-_RATTLER_REQUIREMENT = "py-rattler==0.28.0"
+_RATTLER_REQUIREMENT = "py-rattler==0.30.2"
 """The library that downloads Python. Pinned, because its interface changes often."""
 _GLIBC_MINOR_VERSIONS = range(28, 16, -1)
 """The glibc versions whose wheels are accepted. Debian 10 has 2.28."""

@@ -6,6 +6,7 @@ import re
 import pytest
 
 import accord.client
+from accord.client import environments
 from tests.support.paths import ROOT
 
 
@@ -38,6 +39,12 @@ def test_pins_are_names_and_versions_only():
             or line.startswith("#")
             or re.fullmatch(r"[A-Za-z0-9._-]+==[A-Za-z0-9.+!-]+( ;.*)?", line)
         ), line
+
+
+def test_the_client_downloads_python_with_the_pinned_library():
+    assert (
+        environments._RATTLER_REQUIREMENT in (ROOT / "constraints.txt").read_text("utf-8").split()
+    )
 
 
 def test_every_public_client_name_is_documented():
