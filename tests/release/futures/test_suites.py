@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from accord.client.environments import LOCAL_PYTHON_VERSION
 from tests.support.debian import unpack_packages
 from tests.support.running_server import RunningServer, clean_env
 from tests.system.futures import conftest as fixtures
@@ -19,8 +18,9 @@ from tests.system.futures.conftest import PACKAGES
 sci = fixtures.sci
 
 HERE = Path(__file__).parent
-DEBIAN_SUITE = "forky"
-"""A release with the Python of .python-version. Most builds of Python come without its tests."""
+DEBIAN_SUITE = "trixie"
+TESTS_VERSION = "3.13"
+"""Most builds of Python come without its tests. These are the newest in a stable release of Debian."""
 REGISTER_BACKEND = f"""
 import functools, joblib, accord.joblib
 options = dict(environment=None, project=False, env=dict(PYTHONPATH={PACKAGES!r}))
@@ -45,11 +45,11 @@ def test_cpythons_executor_tests_pass(
     sci: RunningServer, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     debian = tmp_path_factory.mktemp("debian") / "root"
-    unpack_packages(DEBIAN_SUITE, "amd64", debian, f"libpython{LOCAL_PYTHON_VERSION}-testsuite")
+    unpack_packages(DEBIAN_SUITE, "amd64", debian, f"libpython{TESTS_VERSION}-testsuite")
 
     # As a project of their own, so that the workers can import them.
     for name in ("support", "test_concurrent_futures"):
-        source = debian / f"usr/lib/python{LOCAL_PYTHON_VERSION}/test" / name
+        source = debian / f"usr/lib/python{TESTS_VERSION}/test" / name
         shutil.copytree(source, tmp_path / "test" / name)
     (tmp_path / "test" / "__init__.py").touch()
     shutil.copy(HERE / "cpython_suite.py", tmp_path)
