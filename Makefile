@@ -1,5 +1,5 @@
 # Every target installs its dependencies into .venv, again whenever pyproject.toml or constraints.txt changes.
-# To choose the interpreter: make PYTHON=/opt/python/bin/python3 run
+# To name a Python 3.14 that is not on the PATH: make PYTHON=/opt/python/bin/python3 run
 
 PYTHON ?= python3
 VENV := .venv
@@ -9,11 +9,12 @@ SHELL := bash
 # The Python of .python-version comes from conda-forge, unless the machine has it. Links are resolved, because those
 # of an active $(VENV) are deleted before it is set up again.
 PYTHON_VERSION := $(file < .python-version)
-FOUND_PYTHON := $(shell for name in $(PYTHON) python$(PYTHON_VERSION); do \
-  $$name --version 2>/dev/null | grep -qF ' $(PYTHON_VERSION).' && \
-  $$name -c 'import os, sys; print(os.path.realpath(sys.executable))' && break; done)
-DOWNLOADED_PYTHON := $(if $(FOUND_PYTHON),,$(VENV)/python)
-BASE_PYTHON := $(or $(FOUND_PYTHON),$(DOWNLOADED_PYTHON)/bin/python$(PYTHON_VERSION))
+FOUND_PYTHON := $(shell for name in '$(PYTHON)' python$(PYTHON_VERSION) $(PY); do \
+  "$$name" --version 2>/dev/null | grep -qF ' $(PYTHON_VERSION).' && \
+  "$$name" -c 'import os, sys; print(os.path.realpath(sys.executable))' && break; done)
+SYSTEM_PYTHON := $(if $(findstring $(abspath $(VENV))/python/,$(FOUND_PYTHON)),,$(FOUND_PYTHON))
+DOWNLOADED_PYTHON := $(if $(SYSTEM_PYTHON),,$(VENV)/python)
+BASE_PYTHON := $(or $(SYSTEM_PYTHON),$(DOWNLOADED_PYTHON)/bin/python$(PYTHON_VERSION))
 INSTALL := $(PY) -m pip install --disable-pip-version-check -c constraints.txt
 # Shows pip's progress as one dot per package. Its errors go to stderr, and are not affected.
 PROGRESS := { printf '  collecting packages '; while read -r line; do case $$line in \
@@ -59,7 +60,7 @@ PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder -
 
 .DEFAULT_GOAL := help
 # Concurrent pip runs must not write to the same .venv. Only the goals of CONCURRENTLY are known not to.
-CONCURRENTLY := $(MAKE) --no-print-directory --silent --jobs 4 IS_CONCURRENT=yes
+CONCURRENTLY := $(MAKE) --no-print-directory --silent --jobs 4 IS_CONCURRENT=yes PYTHON='$(BASE_PYTHON)'
 ifndef IS_CONCURRENT
 .NOTPARALLEL:
 endif
@@ -83,14 +84,15 @@ setup-dev: $(DEV) programs ## Add the development tools: linters, a browser driv
 $(VENV)/python:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo \
 	  'Accord needs Python $(PYTHON_VERSION), or Python 3.11 or newer to download it. Choose one: make PYTHON=...' >&2; exit 1; }
-	@echo 'Downloading Python $(PYTHON_VERSION) from conda-forge into $@ ...'
+	@echo 'Downloading Python $(PYTHON_VERSION) from conda-forge into $@ (190 MB) ...'
 	@$(PYTHON) -m venv --clear $@-installer
 	@$@-installer/bin/python -m pip install --disable-pip-version-check --quiet -c constraints.txt py-rattler
-	@PYTHONPATH=src $@-installer/bin/python -m accord.programs.conda_forge $@ '$(abspath $@)' '' 'python $(PYTHON_VERSION).*'
+	@PYTHONPATH=src $@-installer/bin/python -m accord.programs.conda_forge $@.new '$(abspath $@)' '' 'python $(PYTHON_VERSION).*'
 	@rm -r $@-installer
 	@# It must trust the same certificates as the machine's Python, such as a proxy's.
 	@bundle=$$($(PYTHON) -c 'import ssl; print(ssl.get_default_verify_paths().openssl_cafile)'); \
-	  [ ! -e "$$bundle" ] || ln -sf "$$bundle" $@/ssl/cert.pem
+	  [ ! -e "$$bundle" ] || ln -sf "$$bundle" $@.new/ssl/cert.pem
+	@mv $@.new $@
 
 $(RUN): pyproject.toml constraints.txt .python-version | $(DOWNLOADED_PYTHON)
 	@echo 'Setting up $(VENV) with the runtime dependencies (160 MB, about a minute) ...'
