@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import importlib
+import os
 import sys
+import time
 import unittest
+from pathlib import Path
 from typing import Any
 
 from test.support import script_helper  # type: ignore[import-not-found]  # it has no types
@@ -17,7 +20,7 @@ MIXINS = {
     "InitializerMixin": "test_init",
     "FailingInitializerMixin": "test_init",
 }
-"""The tests that CPython runs on each of its executors, with their modules since the suite is a package."""
+"""The tests that CPython runs on each of its executors, with their modules."""
 DEFINE_EXECUTOR = """
 import concurrent.futures, functools, accord.futures
 class AccordExecutor(accord.futures.Executor):
@@ -27,11 +30,23 @@ concurrent.futures.AccordExecutor = AccordExecutor
 """Some tests start a Python that imports the executor by name from ``concurrent.futures``."""
 
 
+class FileEvent:
+    """An event that a test sets and a call waits for. Sandboxes see ``EVENTS_DIR`` as /events."""
+
+    def __init__(self) -> None:
+        self._name = os.urandom(8).hex()
+
+    def set(self) -> None:
+        Path(os.environ["EVENTS_DIR"], self._name).touch()
+
+    def wait(self) -> bool:
+        while not Path("/events", self._name).exists():
+            time.sleep(0.01)  # noqa: TID251  # a sandbox has no Clock
+        return True
+
+
 def find(name: str, module: str) -> Any:
-    suite = importlib.import_module("test.test_concurrent_futures")
-    if hasattr(suite, "__path__"):
-        suite = importlib.import_module(f"{suite.__name__}.{module}")
-    return getattr(suite, name)
+    return getattr(importlib.import_module(f"test.test_concurrent_futures.{module}"), name)
 
 
 def main() -> None:
@@ -43,9 +58,9 @@ def main() -> None:
     )
     bases = find("ExecutorMixin", "util"), find("BaseTestCase", "util")
     suite = unittest.TestSuite()
+    attributes = {"executor_type": namespace["AccordExecutor"], "create_event": FileEvent}
     for name, module in MIXINS.items():
-        mixin, attributes = find(name, module), {"executor_type": namespace["AccordExecutor"]}
-        case = type(name, (mixin, *bases), attributes)
+        case = type(name, (find(name, module), *bases), attributes)
         suite.addTests(unittest.defaultTestLoader.loadTestsFromTestCase(case))
     sys.exit(not unittest.TextTestRunner(verbosity=2).run(suite).wasSuccessful())
 

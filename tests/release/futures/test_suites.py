@@ -15,6 +15,7 @@ from tests.support.running_server import RunningServer, clean_env
 from tests.system.futures import conftest as fixtures
 from tests.system.futures.conftest import PACKAGES
 
+events_dir = fixtures.events_dir
 sci = fixtures.sci
 
 HERE = Path(__file__).parent
@@ -42,7 +43,7 @@ def run_python(directory: Path, *argv: str, **env: str) -> str:
 @pytest.mark.timeout(600)
 @pytest.mark.requires("root", "mmdebstrap")
 def test_cpythons_executor_tests_pass(
-    sci: RunningServer, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+    sci: RunningServer, events_dir: Path, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     debian = tmp_path_factory.mktemp("debian") / "root"
     unpack_packages(DEBIAN_SUITE, "amd64", debian, f"libpython{TESTS_VERSION}-testsuite")
@@ -53,8 +54,10 @@ def test_cpythons_executor_tests_pass(
         shutil.copytree(source, tmp_path / "test" / name)
     (tmp_path / "test" / "__init__.py").touch()
     shutil.copy(HERE / "cpython_suite.py", tmp_path)
-    output = run_python(tmp_path, "cpython_suite.py", ACCORD_URL=sci.url)
-    assert int(re.findall(r"Ran (\d+) tests", output)[0]) >= 27
+    output = run_python(
+        tmp_path, "cpython_suite.py", ACCORD_URL=sci.url, EVENTS_DIR=str(events_dir)
+    )
+    assert int(re.findall(r"Ran (\d+) tests", output)[0]) >= 32
 
 
 @pytest.mark.timeout(900)
