@@ -74,8 +74,9 @@ def crawl(accord, site):
             yield f"{episode['title']}: {task['feedback']['message']}"
         else:
             images = len(output(task).splitlines())
-            failed = any(run["error"] == "network_fail" for run in task["replicas"])
-            again = ", after the network had failed" if failed else ""
+            # The error is "network_fail", or "interrupted" if the machine also paused in that run.
+            failed = any(run["error"] for run in task["replicas"])
+            again = ", after a retry" if failed else ""
             yield f"{episode['title']}: {images} images{again}"
 
 
