@@ -825,7 +825,7 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
         assert task_ids(self.store.tasks_held_by(e1)) == [task_id(3)]
 
     def test_tasks_that_ran_again_are_counted_and_listed(self) -> None:
-        lost = make_finished_replica(0, Outcome.NO_REPLY, executor_died=True, over_time=START_TIME)
+        lost = make_finished_replica(0, Outcome.NO_REPLY, executor_lost=True, over_time=START_TIME)
         replacement = make_sent_replica(1, ready_time=START_TIME, sent_time=START_TIME)
         replicas = (lost, replacement)
         first, second = batch_id(1), batch_id(2)

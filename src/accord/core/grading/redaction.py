@@ -121,6 +121,7 @@ SHOWN_FIELDS: Mapping[type[msgspec.Struct], tuple[str, ...]] = {
         "error_class",
         "started",
         "alone",
+        "executor_lost",
         "executor_died",
         "killed_at",
         "validity",

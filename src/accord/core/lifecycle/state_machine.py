@@ -406,6 +406,7 @@ def _on_lost(task: Task, event: Lost, now: float, policy: Policy) -> Task | str:
                 error_class=ErrorClass.LOST,
                 message=message,
                 started=r.number not in event.not_started,
+                executor_lost=not r.volunteer,
                 executor_died=not event.was_draining and not r.volunteer,
                 report_deadline=min(now, r.report_deadline or now),
             )

@@ -160,8 +160,10 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
     alone: bool = False
     """True if the replica was sent as its executor's only run (rule F5)."""
+    executor_lost: bool = False
+    """True if the replica's executor vanished or restarted without reporting it, and is not a volunteer's."""
     executor_died: bool = False
-    """True if the replica was lost because its executor vanished or restarted without having drained."""
+    """True if that executor was not draining either, so the task may have killed it (rules F5, F6)."""
     killed_at: float | None = None
     """When the replica's sandbox was reported empty after a kill."""
     validity: Validity = Validity.INIT

@@ -17,7 +17,7 @@ def find_survived_loss(task: Task) -> float | None:
     times = [
         lost.over_time
         for lost in task.replicas
-        if lost.executor_died
+        if lost.executor_lost
         and lost.over_time is not None
         and any(_ran_in_place_of(replica, lost) for replica in task.replicas)
     ]

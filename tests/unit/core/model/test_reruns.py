@@ -20,7 +20,7 @@ LOST_AT = NOW + 10
 
 
 def make_lost(outcome: Outcome = Outcome.NO_REPLY, **changes: Any) -> Replica:
-    fields = {"executor_died": True, "over_time": LOST_AT} | changes
+    fields = {"executor_lost": True, "over_time": LOST_AT} | changes
     return make_finished_replica(0, outcome, **fields)
 
 
@@ -41,9 +41,9 @@ def test_a_replacement_that_was_sent_counts(first: Replica) -> None:
 
 
 OTHER_CAUSES = {
-    "planned stop": (make_lost(Outcome.ABORTED, executor_died=False), REPLACEMENT),
-    "missed deadline": (make_lost(executor_died=False), REPLACEMENT),
-    "executor's error": (make_lost(Outcome.CLIENT_ERROR, executor_died=False), REPLACEMENT),
+    "planned stop": (make_lost(Outcome.ABORTED, executor_lost=False), REPLACEMENT),
+    "missed deadline": (make_lost(executor_lost=False), REPLACEMENT),
+    "executor's error": (make_lost(Outcome.CLIENT_ERROR, executor_lost=False), REPLACEMENT),
     "not sent yet": (make_lost(), make_replica(1, ready_time=LOST_AT + 1)),
     "quorum": (make_lost(), make_sent_replica(1, ready_time=NOW, sent_time=LOST_AT + 2)),
     "came back in time": (make_lost(Outcome.SUCCESS, received_time=LOST_AT + 1), REPLACEMENT),

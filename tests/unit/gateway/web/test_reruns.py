@@ -20,6 +20,14 @@ SENTENCE = "2 tasks ran again after a machine was lost"
 TASK = {"execute": {"command": "true"}, "labels": {"problem": "A", "sample": "1"}}
 
 
+def restart_executor(site: Site) -> Executor:
+    restarted = Executor(site.judicator)
+    restarted.registration = RegistrationId("after-the-restart")
+    restarted.report(held_replicas=())
+    site.pass_time(2)  # the backoff of the first retry
+    return restarted
+
+
 def run_batch(
     site: Site, labels: dict[str, str], *, drains: bool = False
 ) -> tuple[dict[str, Any], set[str]]:
@@ -30,10 +38,7 @@ def run_batch(
     if drains:
         site.executor.report(draining=True)
 
-    restarted = Executor(site.judicator)
-    restarted.registration = RegistrationId("after-the-restart")
-    restarted.report(held_replicas=())
-    site.pass_time(2)  # the backoff of the first retry
+    restarted = restart_executor(site)
     for _ in interrupted:
         restarted.finish(restarted.take(), make_result())
     return wait_until_done(site, batch), interrupted
@@ -66,8 +71,24 @@ def test_the_home_page_shows_the_loss_in_every_period(site: Site) -> None:
         assert "<strong>2</strong> infrastructure failures" in site.get(path).text
 
 
+def test_an_executor_that_dies_during_its_drain_is_lost(site: Site) -> None:
+    """A cloud reclaims a machine in this way: SIGTERM, and soon afterwards a power cut."""
+    batch, interrupted = run_batch(site, {}, drains=True)
+
+    assert batch["ran_again"] == 2
+    for path in (batch["links"]["page"], "/"):
+        assert follow_sentence(site, path) == interrupted
+
+
 def test_a_planned_stop_is_not_a_loss(site: Site) -> None:
-    batch, _ = run_batch(site, {}, drains=True)
+    batch = submit(site, tasks=[TASK])
+    run = site.executor.take()
+
+    site.executor.report(draining=True)
+    site.executor.finish(run, None, killed=True)
+    restarted = restart_executor(site)
+    restarted.finish(restarted.take(), make_result())
+    batch = wait_until_done(site, batch)
 
     assert batch["ran_again"] == 0
     for path in (batch["links"]["page"], "/"):

@@ -45,7 +45,7 @@ def test_a_judicator_stores_its_counts_when_it_stops(tmp_path) -> None:
 
 def finish_after_loss(counter: RunCounter, lost_at: float) -> None:
     """Let the counter see the end of a task that ran again, and a later change of it."""
-    lost = make_finished_replica(0, Outcome.NO_REPLY, executor_died=True, over_time=lost_at)
+    lost = make_finished_replica(0, Outcome.NO_REPLY, executor_lost=True, over_time=lost_at)
     replicas = (lost, make_sent_replica(1, ready_time=lost_at, sent_time=lost_at))
     done = make_task(replicas=replicas, done_time=lost_at + 1)
     counter.observe_change(make_task(replicas=replicas), done, lost_at + 1)
