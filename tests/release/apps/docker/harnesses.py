@@ -25,7 +25,7 @@ OFFLINE_ENV = {
     "LITELLM_LOCAL_MODEL_COST_MAP": "true",
     "MSWEA_COST_TRACKING": "ignore_errors",
 }
-_PACKAGES = ("swebench==5.0.2", "mini-swe-agent==2.4.6", f"swe-rex=={SWEREX_VERSION}")
+_PACKAGES = ("swebench==5.0.2", "mini-swe-agent==3.1.0", f"swe-rex=={SWEREX_VERSION}")
 _FIXED_TESTS = {
     2245: "tests/test_schema.py::test_fields_must_be_declared_as_instances",
     2232: "tests/test_validate.py::test_url_absolute_valid[http://:pass@example.com]",
