@@ -79,6 +79,7 @@ def pull_everywhere(cluster: RunningCluster, api: WorkspaceClient) -> None:
 def start_harness(cluster: RunningCluster, directory: Path, url: str) -> subprocess.Popen[bytes]:
     options = ["--subset", "data", "--split", "test", "-m", MODEL, "-w", str(WORKERS), "-o", "out"]
     options += ["-c", "swebench.yaml", "-c", "environment.pull_timeout=1800"]
+    options += ["-c", "model.context_window=131072"]
     options += ["-c", f"agent.step_limit={len(list_commands())}"]  # a lost container never submits
     docker = [*ACCORD, "docker", "--memory", "256m", "--records", "records.jsonl"]
     env = clean_env(

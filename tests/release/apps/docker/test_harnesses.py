@@ -163,6 +163,7 @@ def test_mini_swe_agent_sees_dockers_output_and_gets_its_score(engine, server, t
         options = ["--subset", "data", "--split", "test", "-m", MODEL, "-w", "2", "-o", "rollouts"]
         # As in the guide. On a busy machine, the first pull takes longer than the default of 120 s.
         options += ["-c", "swebench.yaml", "-c", "environment.pull_timeout=1800"]
+        options += ["-c", "model.context_window=131072"]
         with serve_model({attempt.id: attempt.list_commands() for attempt in ATTEMPTS}) as url:
             backend.run(directory, "mini-extra", "swebench", *options, HOSTED_VLLM_API_BASE=url)
         conversations = {
