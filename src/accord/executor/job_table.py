@@ -348,9 +348,12 @@ class JobTable:
             return self._required_reporter.take_due_report()
 
     def build_final_report(self) -> Report:
-        """Return a report that the judicator answers at once."""
+        """Return a report that the judicator answers at once.
+
+        It lists all held replicas, because a new leader repeats an assignment only after such a list.
+        """
         with self._lock:
-            return self._required_reporter.build_report(may_wait=False)
+            return self._required_reporter.build_report(is_final=True)
 
     def record_delivery(
         self, report: Report, response: ReportResponse, stored: Sequence[ReplicaKey]

@@ -105,10 +105,17 @@ class ReportLoop:
                 self._handler.handle_error(report, AccordError())
                 raise
 
-    def send_final_report(self) -> None:
-        """Send a last report at shutdown, which also ends any report that the judicator is holding."""
+    def send_final_reports(self) -> None:
+        """Send one or two reports at shutdown. The first ends any report that the judicator is holding."""
         try:
-            self._judicator.report(self._jobs.build_final_report())
+            report = self._jobs.build_final_report()
+            response = self._judicator.report(report)
+
+            # These were on their way when the stop began. Unless they are answered, their tasks wait
+            # for the lease to end, and then count as lost with this machine.
+            if response.assign or response.cancel:
+                self._jobs.apply_response(report, response)
+                self._judicator.report(self._jobs.build_final_report())
         except AccordError as error:
             _log.info(
                 "Could not notify the judicator of the shutdown",

@@ -494,7 +494,7 @@ class ExecutorService:
         if self._hung:
             self._reconnect()  # abort the calls in flight
         elif self._report_loop is not None:
-            self._report_loop.send_final_report()
+            self._report_loop.send_final_reports()
 
         join_timeout = (
             HUNG_JOIN_TIMEOUT_SECONDS

@@ -579,6 +579,40 @@ def test_a_draining_executor_takes_no_work(cluster):
     assert cluster.judicator.executors()[0].state is ExecutorState.DRAINING
 
 
+@pytest.mark.parametrize(
+    ("is_cancelled", "status"), [(False, Status.PENDING), (True, Status.CANCELLED)]
+)
+def test_a_stop_answers_an_assignment_that_was_on_its_way(cluster, is_cancelled, status):
+    link = cluster.line()
+    # Only the final reports, which the stopping thread sends, learn about the task.
+    stopping_thread = threading.current_thread()
+    link.lost = lambda _, response: (
+        bool(response.assign or response.cancel)
+        and threading.current_thread() is not stopping_thread
+    )
+    executor, provider = cluster.executor({"/bin/echo": HELLO}, link=link)
+    task_id = cluster.add()
+    link.wait_for(lambda: any(response.assign for _, response in link.exchanges))
+    if is_cancelled:
+        cluster.judicator.cancel(task_id)
+
+    executor.stop()
+
+    assert cluster.judicator.get(task_id).status is status
+    assert runs_of(provider, "/bin/echo") == 0
+
+
+def test_the_final_report_lists_the_held_replicas_for_a_new_leader(cluster):
+    link = cluster.line()
+    executor, _ = cluster.executor({"/bin/echo": HELLO}, link=link)
+    cluster.done(cluster.add())
+
+    executor.stop()
+
+    final = max(link.sent, key=lambda report: report.sequence)
+    assert final.held_replicas == ()
+
+
 def test_stop_during_an_outage_keeps_the_result_spooled(cluster):
     act, release = blocking_act()
     link = cluster.line()

@@ -141,12 +141,12 @@ class Reporter:
             jobs.suspend_report_wakeups()
         return report
 
-    def build_report(self, *, may_wait: bool = True) -> Report:
+    def build_report(self, *, is_final: bool = False) -> Report:
         """Return the next report. Pass its outcome to ``handle_response`` or ``handle_error``."""
         now = self._sent_at = self._clock.monotonic()
         content = self._outbox.collect()
 
-        must_list = now >= self._list_at
+        must_list = is_final or now >= self._list_at
         if must_list:
             self._list_at = now + HELD_REPLICAS_INTERVAL_SECONDS * (0.5 + self._jitter())
         must_list_waits = now >= self._list_waits_at
@@ -168,7 +168,7 @@ class Reporter:
             vacant=self._jobs.demand.tasks_to_request(),
             memory=self._jobs.demand.memory_to_offer(),
             reserved_disk=self._jobs.queue.reserved.disk,
-            wait=self._choose_wait(content) if may_wait and self.is_registered else 0.0,
+            wait=self._choose_wait(content) if self.is_registered and not is_final else 0.0,
             draining=self._jobs.draining,
             disk_full=self.is_disk_full,
             has_workspaces=self._jobs.has_workspaces,
