@@ -59,14 +59,22 @@ class JudicatorDirectory:
                         self._addresses.append(address)
                 else:
                     if all(member.address for member in members):
-                        self._update_addresses([member.address for member in members])
+                        self._update_addresses([member.address for member in members], address)
                         return members
                     return [msgspec.structs.replace(member, address=address) for member in members]
         raise failure
 
-    def _update_addresses(self, current: Sequence[str]) -> None:
-        if not current or set(current) == set(self._addresses):
+    def _update_addresses(self, current: Sequence[str], responder: str) -> None:
+        if not current:
             return
+
+        # A judicator leaves the registry before it restarts, so its last list may name only dead ones.
+        # Forgetting it would cut this node off for good. Seeds are never forgotten anyway.
+        if responder not in (*current, *self._seeds):
+            current = [*current, responder]
+        if set(current) == set(self._addresses):
+            return
+
         self._on_change(current)
         retained = [address for address in self._addresses if address in current]
         self._addresses = retained + [address for address in current if address not in retained]

@@ -74,3 +74,23 @@ def test_moved_judicators_are_found_through_the_seed_name():
     assert addresses_in(directory) == ["10.0.0.1", "10.0.0.2"]
     cluster.members = ["10.0.0.7", "10.0.0.8"]
     assert addresses_in(directory) == ["10.0.0.7", "10.0.0.8"]
+
+
+def test_a_judicator_that_responds_is_kept_although_its_list_omits_it():
+    """It has left the registry to restart, and the lease of a dead one has not ended yet."""
+    cluster = Judicators("seed", "restarting", "dead")
+    listed = ["restarting", "dead"]
+
+    def ask(address: str) -> list[RegisteredJudicator]:
+        return [member for member in cluster.ask(address) if member.address in listed]
+
+    directory = JudicatorDirectory(["seed"], ask, cluster.saved.append)
+    addresses_in(directory)
+    cluster.unreachable = {"seed", "dead"}
+
+    listed[:] = ["dead"]
+    assert addresses_in(directory) == ["dead"]
+    listed[:] = ["restarting"]
+
+    assert addresses_in(directory) == ["restarting"]
+    assert all("restarting" in addresses for addresses in cluster.saved)
