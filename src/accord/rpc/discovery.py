@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -69,7 +69,7 @@ class JudicatorDirectory:
             return
 
         # A judicator leaves the registry before it restarts, so its last list may name only dead ones.
-        # Forgetting it would cut this node off for good. Seeds are never forgotten anyway.
+        # Forgetting it would cut this node off for good. Seeds are always tried anyway.
         if responder not in (*current, *self._seeds):
             current = [*current, responder]
         if set(current) == set(self._addresses):
@@ -118,6 +118,20 @@ def open_judicator_discovery(settings: Settings) -> JudicatorAddresses:
     from accord.stores.factory import open_registry
 
     return open_registry(settings)
+
+
+def discover_judicators(settings: Settings) -> Sequence[RegisteredJudicator]:
+    """Ask for the judicators once, on an executor or a gateway. Raises Unavailable.
+
+    It starts from the addresses that are saved now, so it suits a caller that asks rarely: before a
+    node has joined there are none, and months later they may all have changed.
+    """
+
+    def query(address: str) -> Sequence[RegisteredJudicator]:
+        with closing(connect_to(settings, address)) as judicator:
+            return judicator.registered_judicators()
+
+    return JudicatorDirectory(known_judicators(settings), query, lambda _: None).judicators()
 
 
 def connect(settings: Settings, **options: Any) -> RemoteJudicator:

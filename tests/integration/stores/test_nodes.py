@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from accord.boot.enrollment import NodeCertificateManager
+from accord.cli.admin.launcher import Launcher
 from accord.cli.connection import data_dir_layout
 from accord.config import NodeSettings, Settings
 from accord.core.cluster import join_token
@@ -86,10 +87,11 @@ class JudicatorServer:
         )
         self.watcher.poll()
 
+        self.registry = MemoryRegistry(self.clock)
         self.service = JudicatorService(
             store=store,
             blobs=MemoryBlobs(self.clock),
-            registry=MemoryRegistry(self.clock),
+            registry=self.registry,
             clock=self.clock,
             ids=SystemIds(),
             apps=judicator_apps(),
@@ -555,6 +557,28 @@ def test_a_certificate_is_renewed_after_two_thirds_of_its_time(cluster: Judicato
         assert (serial_of(credentials.node_pem.read_bytes()) != before) is renewed
     cluster.records.revoke(find_node(cluster.records, "lasting"))  # the former one with it
     assert before in cluster.records.revocations()
+
+
+def test_a_node_that_has_run_since_it_joined_renews_its_certificate(
+    cluster: JudicatorServer, tmp_path: Path
+) -> None:
+    """It has no configured address of a judicator, only the one in its join token."""
+    token = cluster.token("gateway")
+    node = NodeSettings(role="gateway", name="long-running", host="127.0.0.1", join=token)
+    launcher = Launcher(Settings(data=str(tmp_path), node=node))
+    launcher._clock = cluster.clock
+    launcher._obtain_certificate()
+    certificate_manager = launcher._node_certificate
+    assert certificate_manager is not None
+    certificate_manager.stop()
+    node_pem = Credentials(tmp_path / "node").node_pem
+    before = serial_of(node_pem.read_bytes())
+
+    cluster.clock.ahead = 61 * DAY_SECONDS
+    cluster.registry.announce(RegisteredJudicator(name="j1", address=cluster.server.address), 60.0)
+    certificate_manager.renew_if_due()
+
+    assert serial_of(node_pem.read_bytes()) != before
 
 
 def test_node_with_expired_certificate_needs_a_new_token(cluster: JudicatorServer) -> None:

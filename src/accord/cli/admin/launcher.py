@@ -257,11 +257,10 @@ class Launcher:
     def _obtain_certificate(self) -> None:
         """Obtain the node's TLS certificate. This may wait for another node."""
         from accord.boot.enrollment import NodeCertificateManager
-        from accord.rpc.discovery import open_judicator_discovery
+        from accord.rpc.discovery import discover_judicators
 
-        discovery = open_judicator_discovery(self.settings)
         self._node_certificate = NodeCertificateManager(
-            self.settings, self._clock, discovery.judicators, self._notify
+            self.settings, self._clock, partial(discover_judicators, self.settings), self._notify
         )
         if not self._stop_requested.is_set():
             self.settings = self._node_certificate.start()
