@@ -111,8 +111,8 @@ class ReportLoop:
             report = self._jobs.build_final_report()
             response = self._judicator.report(report)
 
-            # These were on their way when the stop began. Unless they are answered, their tasks wait
-            # for the lease to end, and then count as lost with this machine.
+            # The response may repeat assignments and cancellations that were in flight at the stop.
+            # A second report answers them. Otherwise their tasks would wait for the lease to end.
             if response.assign or response.cancel:
                 self._jobs.apply_response(report, response)
                 self._judicator.report(self._jobs.build_final_report())
