@@ -17,6 +17,7 @@ import psutil
 import pytest
 
 from accord.client import Client, Forbidden, Invalid, NotFound, Task
+from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from tests.support.command_line import accord
 from tests.support.images import build_image, entry
 from tests.support.running_server import RunningServer
@@ -408,15 +409,28 @@ def test_a_retried_request_stores_one_submission(teacher: Client) -> None:
 
 
 def test_metadata_and_results_are_charged_to_the_student_who_cannot_download_them(
-    school: School, teacher: Client, student: Client
+    school: School, teacher: Client
 ) -> None:
-    teacher.put_assignment("cs1/quota", problem="homework")
-    before = student.storage()["items"][0]["files"]
+    # The usage of the other students is no baseline: until the next measurement, it counts a file
+    # twice if a rejudge has just written it again.
+    (added,) = teacher.add_students("cs2", ["lee"])
+    school.tokens["lee"] = str(added["token"])
+    teacher.put_assignment("cs2/quota", problem="homework")
     script = write_results(score=1) + "; yes '' | head -c 100000 >> results/results.json"
-    task = submit(student, "cs1/quota", f"{script}; sha256sum *.json results/*.json")
+    results_bytes = len(json.dumps({"score": 1})) + 100_000
+    metadata_and_log_bytes = 2 * MIN_CHARGED_FILE_BYTES
+
+    with school.connect("lee") as student:
+        task = submit(student, "cs2/quota", f"{script}; sha256sum *.json results/*.json")
+        poll_until(
+            lambda: (
+                student.storage()["items"][0]["files"] == results_bytes + metadata_and_log_bytes
+            ),
+            description="the results, the metadata and the log are charged",
+        )
+
     digests = re.findall("[0-9a-f]{64}", teacher.autograder_report(task.id)["stdout"])
     assert len(digests) == 2
-    assert student.storage()["items"][0]["files"] >= before + 100_000
     for digest in digests:
-        assert "no such blob" in school.fetch("sam", f"/api/v1/blobs/{digest}")
-        assert digest not in str(task.raw) + school.fetch("sam", f"/tasks/{task.id}")
+        assert "no such blob" in school.fetch("lee", f"/api/v1/blobs/{digest}")
+        assert digest not in str(task.raw) + school.fetch("lee", f"/tasks/{task.id}")
