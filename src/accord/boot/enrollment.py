@@ -279,7 +279,9 @@ class NodeCertificateManager:
             files[credentials.crl_pem] = authority.revocation_list({}, self._clock.now())
             files[credentials.ca_key] = response.ca_keys
         credentials.install(files)
-        KnownNodes(judicators=tuple(addresses), etcd=response.etcd).save(credentials.directory)
+
+        if token:  # after the join, the node's service maintains the addresses
+            KnownNodes(judicators=tuple(addresses), etcd=response.etcd).save(credentials.directory)
 
     # -- renewing ------------------------------------------------------------------------
 
@@ -308,6 +310,7 @@ class NodeCertificateManager:
             if peer.role == JUDICATOR:
                 self._issue_own_certificate(peer, credentials)
             else:
+                _check_writable(credentials, len(current))
                 addresses = [member.address for member in self._judicators()]
                 self._request_certificate(peer, credentials, generate_key(), addresses)
         except (AccordError, OSError) as error:
@@ -436,6 +439,17 @@ def _load_or_create_join_key(credentials: Credentials) -> bytes:
     if not path.exists():
         credentials.install({path: generate_key()})
     return path.read_bytes()
+
+
+def _check_writable(credentials: Credentials, certificate_bytes: int) -> None:
+    """Raise OSError unless a new certificate could be stored.
+
+    A node may hold only a few valid certificates, and one that it failed to store counts too. Retries
+    on a full disk would use them all up.
+    """
+    probe = credentials.directory / "probe"
+    credentials.install({probe: bytes(certificate_bytes)})
+    probe.unlink()
 
 
 def _renewal_time(certificate: bytes) -> float:

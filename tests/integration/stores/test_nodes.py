@@ -4,7 +4,9 @@ and on a single machine.
 
 from __future__ import annotations
 
+import errno
 import json
+import os
 import shutil
 import threading
 from collections.abc import Iterator, Sequence
@@ -35,6 +37,7 @@ from accord.ports.nodes import CertificateRequest
 from accord.ports.registry import RegisteredJudicator
 from accord.ports.store import ExpiringMap
 from accord.rpc.client import RemoteJudicator
+from accord.rpc.discovery import KnownNodes
 from accord.rpc.pool import tls_dialer
 from accord.rpc.server import RpcServer, ServerTls
 from accord.stores.etcd.client import EtcdClient, EtcdExpiringMap, voting_member_addresses
@@ -579,6 +582,40 @@ def test_a_node_that_has_run_since_it_joined_renews_its_certificate(
     certificate_manager.renew_if_due()
 
     assert serial_of(node_pem.read_bytes()) != before
+
+
+def test_a_node_renews_its_certificate_after_its_disk_was_full(
+    cluster: JudicatorServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    credentials = cluster.start("full", cluster.token())
+    before = serial_of(credentials.node_pem.read_bytes())
+    certificate_manager = cluster.node_certificate("full")
+    cluster.clock.ahead = 61 * DAY_SECONDS
+
+    def fail_to_write(_descriptor: int) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    with monkeypatch.context() as full_disk:
+        full_disk.setattr(os, "fsync", fail_to_write)
+        for _ in range(MAX_CERTIFICATES_PER_NODE):
+            certificate_manager.renew_if_due()
+    assert serial_of(credentials.node_pem.read_bytes()) == before
+
+    certificate_manager.renew_if_due()
+    assert serial_of(credentials.node_pem.read_bytes()) != before
+
+
+def test_renewal_keeps_the_addresses_that_a_node_remembers(cluster: JudicatorServer) -> None:
+    credentials = cluster.start("roaming", cluster.token())
+    before = serial_of(credentials.node_pem.read_bytes())
+    remembered = KnownNodes(judicators=(cluster.server.address, "other-interface:7777"))
+    remembered.save(credentials.directory)
+
+    cluster.clock.ahead = 61 * DAY_SECONDS
+    cluster.node_certificate("roaming").renew_if_due()
+
+    assert serial_of(credentials.node_pem.read_bytes()) != before
+    assert KnownNodes.read(credentials.directory) == remembered
 
 
 def test_node_with_expired_certificate_needs_a_new_token(cluster: JudicatorServer) -> None:
