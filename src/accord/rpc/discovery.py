@@ -21,39 +21,51 @@ from accord.system.clock import SystemClock, SystemIds
 from accord.system.disk import replace_file
 from accord.tls.credentials import credentials_of, node_directory
 
+MAX_DEPARTED_ADDRESSES = 5
+"""Each may cost a connect timeout while no judicator responds."""
+
 
 class JudicatorDirectory:
     """Discovers judicators by asking a known one for the list.
 
+    It remembers the last list, and the addresses that left it most recently. A judicator leaves the
+    registry while it restarts, so a list may name only dead ones.
+
     Args:
         seeds: addresses for the first query, and the fallback if no discovered address responds:
             they may be DNS names, and all judicators may have moved.
+        saved: what was last passed to ``save``, before a restart.
         query: returns the list from the judicator at an address. Raises Unavailable if that
             judicator does not respond or cannot provide the list.
-        on_change: called with the addresses whenever they change.
+        save: called whenever the remembered addresses change. If it raises OSError, it is called
+            again after the next query.
     """
 
     def __init__(
         self,
         seeds: Sequence[str],
+        saved: KnownNodes,
         query: Callable[[str], Sequence[RegisteredJudicator]],
-        on_change: Callable[[Sequence[str]], None],
+        save: Callable[[KnownNodes], None],
     ) -> None:
         self._seeds = tuple(seeds)
-        self._addresses = list(seeds)
+        self._addresses = list(dict.fromkeys((*seeds, *saved.judicators)))
+        self._departed = saved.departed
+        self._saved = saved
         self._query = query
-        self._on_change = on_change
+        self._save = save
         self._lock = threading.Lock()
 
     def judicators(self) -> Sequence[RegisteredJudicator]:
         """Return the registered judicators, ordered by name. Raises Unavailable if none responds."""
         failure: Unavailable = NoResponse(tried="there is no address")
         with self._lock:
-            for address in dict.fromkeys((*self._addresses, *self._seeds)):
+            for address in dict.fromkeys((*self._addresses, *self._seeds, *self._departed)):
                 try:
                     members = self._query(address)
                 except Unavailable as error:
-                    failure = error
+                    if address not in self._departed:  # its silence would hide the real cause
+                        failure = error
                     if address in self._addresses:  # try the others first next time
                         self._addresses.remove(address)
                         self._addresses.append(address)
@@ -68,22 +80,25 @@ class JudicatorDirectory:
         if not current:
             return
 
-        # A judicator leaves the registry before it restarts, so its last list may name only dead ones.
-        # Forgetting it would cut this node off for good. Seeds are always tried anyway.
-        if responder not in (*current, *self._seeds):
-            current = [*current, responder]
-        if set(current) == set(self._addresses):
-            return
-
-        self._on_change(current)
+        known = dict.fromkeys((responder, *self._addresses, *self._departed))
+        departed = [address for address in known if address not in (*current, *self._seeds)]
+        self._departed = tuple(departed[:MAX_DEPARTED_ADDRESSES])
         retained = [address for address in self._addresses if address in current]
         self._addresses = retained + [address for address in current if address not in retained]
+
+        remembered = KnownNodes(judicators=tuple(current), departed=self._departed)
+        if remembered != self._saved:
+            with suppress(OSError):  # a full disk must not cut the node off
+                self._save(remembered)
+                self._saved = remembered
 
 
 class KnownNodes(msgspec.Struct, frozen=True, kw_only=True):
     """The ``host:port`` addresses that a node remembers across restarts."""
 
     judicators: tuple[str, ...] = ()
+    departed: tuple[str, ...] = ()
+    """Judicators that have left the registry, the most recent first."""
     etcd: tuple[str, ...] = ()
     """Addresses of etcd's members; only on judicators."""
 
@@ -128,10 +143,11 @@ def discover_judicators(settings: Settings) -> Sequence[RegisteredJudicator]:
     """
 
     def query(address: str) -> Sequence[RegisteredJudicator]:
-        with closing(connect_to(settings, address)) as judicator:
+        with closing(_connect_for_discovery(settings, address)) as judicator:
             return judicator.registered_judicators()
 
-    return JudicatorDirectory(known_judicators(settings), query, lambda _: None).judicators()
+    saved = KnownNodes.read(node_directory(settings))
+    return JudicatorDirectory(settings.node.judicators, saved, query, lambda _: None).judicators()
 
 
 def connect(settings: Settings, **options: Any) -> RemoteJudicator:
@@ -181,17 +197,18 @@ def _open_judicator_directory(settings: Settings) -> JudicatorDirectory:
 
     def query(address: str) -> Sequence[RegisteredJudicator]:
         if address not in clients:
-            clients[address] = connect_to(
-                settings, address, max_idle=1, connect_timeout=1.0, response_timeout=1.5
-            )
+            clients[address] = _connect_for_discovery(settings, address)
         return clients[address].registered_judicators()
 
-    def remember(addresses: Sequence[str]) -> None:
-        # The saved addresses only help the next start, so a full disk must not cut the node off.
-        with suppress(OSError):
-            KnownNodes(judicators=tuple(addresses)).save(state_dir)
+    saved = KnownNodes.read(state_dir)
+    return JudicatorDirectory(
+        settings.node.judicators, saved, query, lambda known: known.save(state_dir)
+    )
 
-    return JudicatorDirectory(known_judicators(settings), query, remember)
+
+def _connect_for_discovery(settings: Settings, address: str) -> RemoteJudicator:
+    """Return a client with short timeouts, because the next address waits for this one."""
+    return connect_to(settings, address, max_idle=1, connect_timeout=1.0, response_timeout=1.5)
 
 
 def known_judicators(settings: Settings) -> list[str]:
