@@ -120,13 +120,14 @@ services:
     command:
       - |
         echo 'Waiting for the cluster, which takes about a minute.'
-        until python3 -c 'import urllib.request as r; r.build_opener(r.ProxyHandler({})).open("http://gateway:7000/api/v1/ready", timeout=10)' 2>/dev/null
+        until python3 -c 'import urllib.request as r; r.build_opener(r.ProxyHandler({})).open("http://gateway:7000/api/v1/ready", timeout=10)' 2>/dev/null &&
+          token=$$(accord token create --user admin --role admin --expires 30d --note 'docker compose up')
         do
-          # If judicator-1 restarts, this container loses its network until it restarts too.
-          [ -e /sys/class/net/eth0 ]
+          # If judicator-1 restarts, this container loses its network until it restarts too. Docker tries
+          # that only once, and fails if judicator-1 is not back yet.
+          [ -e /sys/class/net/eth0 ] || { sleep 15; exit 1; }
           sleep 2
         done
-        token=$$(accord token create --user admin --role admin --expires 30d --note 'docker compose up')
         url=http://127.0.0.1:${ACCORD_HTTP_PORT:-5000}
         cat <<END
         Accord is at $$url, and its debug service at http://127.0.0.1:${ACCORD_DEBUG_PORT:-5001}.
