@@ -32,7 +32,7 @@ def no_nodes(tmp_path) -> Iterator[MongodbNodes]:
 @pytest.fixture
 def healthy_nodes(no_nodes: MongodbNodes) -> MongodbNodes:
     """Three nodes that began together."""
-    no_nodes.add("abc", together="abc", HANG_TIMEOUT_SECONDS=4.0)
+    no_nodes.add("abc", together="abc")
     no_nodes.await_members("abc")
     await_ready(no_nodes)
     return no_nodes
@@ -109,15 +109,19 @@ def test_a_primary_that_is_stopped_hands_over_and_stays_a_member(healthy_nodes):
     assert "before the stop" in read_markers(healthy_nodes)
 
 
-def test_a_mongod_that_hangs_is_killed(healthy_nodes):
-    node = healthy_nodes.primary()
+def test_a_mongod_that_hangs_is_killed(no_nodes):
+    no_nodes.add("abc", together="abc", HANG_TIMEOUT_SECONDS=4.0)
+    no_nodes.await_members("abc")
+    await_ready(no_nodes)
+
+    node = no_nodes.primary()
     frozen = node.mongod()
     frozen.suspend()
     assert node.process
     assert node.process.wait(TIMEOUT_SECONDS) == FATAL_EXIT_CODE
     assert not frozen.is_running()
     node.start()
-    healthy_nodes.await_members("abc")
+    no_nodes.await_members("abc")
 
 
 def test_all_killed_at_once_come_back_with_their_data(healthy_nodes):
