@@ -17,6 +17,8 @@ class UsageSample(msgspec.Struct, frozen=True, kw_only=True):
     """CPU seconds of the whole process tree since the command started."""
     memory: int
     """Unreclaimable bytes, excluding the page cache and the sandbox's own files."""
+    shared_memory: int = 0
+    """The part of ``memory`` that may be files, if they have changed since they were measured."""
     processes: int = 0
     out_of_memory: bool = False
     """True if the kernel killed one of the command's processes for lack of memory."""

@@ -287,14 +287,18 @@ class _CgroupAccount(abc.ABC):
 
     def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:  # noqa: ARG002
         cpu = self._read_cpu_seconds()  # read first, so that ``is_idle`` misses no later change
-        memory = self._read_billable_memory(file_bytes)
+        private, shmem = self._read_memory()
+        shared = max(0, shmem - file_bytes)
+        memory = self._add_kernel_memory(max(0, private - self._memory_before) + shared)
         self._peak_memory = max(self._peak_memory, memory)
+
         # The kernel counts a fork before it refuses it, so the counter can briefly exceed the limit.
         processes = min(self._pids.read_int("pids.current"), self._process_limit + _INIT_PROCESSES)
         self._peak_processes = max(self._peak_processes, processes)
         return UsageSample(
             cpu=cpu,
             memory=memory,
+            shared_memory=shared,
             processes=processes - _INIT_PROCESSES,
             out_of_memory=self._read_oom_kills() > self._oom_kills_before,
         )
@@ -345,10 +349,9 @@ class _CgroupAccount(abc.ABC):
         self._cpu_now = self._read_total_cpu_seconds()
         return self._cpu_now - self._cpu_before
 
-    def _read_billable_memory(self, file_bytes: int) -> int:
-        """Return the command's private and shared memory, excluding the sandbox's tmpfs files."""
-        private, shmem = self._read_memory()
-        return max(0, private - self._memory_before) + max(0, shmem - file_bytes)
+    def _add_kernel_memory(self, memory: int) -> int:
+        """Add the kernel memory that ``_read_memory`` leaves out, which by default is none."""
+        return memory
 
     @abc.abstractmethod
     def evict_page_cache(self) -> None: ...
@@ -417,11 +420,10 @@ class _V1Account(_CgroupAccount):
     def _read_memory(self) -> tuple[int, ...]:
         return self._memory.read_fields("memory.stat", "rss", "shmem")
 
-    def _read_billable_memory(self, file_bytes: int) -> int:
-        """Return the command's memory, adding kernel memory if that decides the verdict. cgroup v1
+    def _add_kernel_memory(self, memory: int) -> int:
+        """Add the buffers of sockets, and other kernel memory if that decides the verdict. cgroup v1
         counts the kernel's caches as kernel memory, so they are dropped first.
         """
-        memory = super()._read_billable_memory(file_bytes)
         memory += self._memory.read_int("memory.kmem.tcp.usage_in_bytes")
         if memory > self._memory_limit or memory + self._read_kernel_memory() <= self._memory_limit:
             return memory

@@ -49,6 +49,8 @@ class DiskMeter:
 
     in_memory = True
     """True if a cgroup counts the files as memory."""
+    counts_files_being_deleted = True
+    """True if a file counts until the kernel has freed its pages, which is after it has lost its name."""
     is_on_data_disk = False
     """True for a working directory that is too large for memory, and so is on the executor's disk.
 
@@ -80,6 +82,8 @@ def usage_from_statvfs(stats: os.statvfs_result) -> DiskUsage:
 
 class WalkingDiskMeter(DiskMeter):
     """Measures by visiting every file, for sandboxes on a shared file system."""
+
+    counts_files_being_deleted = False
 
     def __init__(self, init_pid: int, max_bytes: int, *, in_memory: bool) -> None:
         self.in_memory = in_memory

@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -116,16 +117,21 @@ class _ProcMeter:
         if threads > 1:
             self._balancer.rebalance(pids)
 
-        self._peak_memory = max(self._peak_memory, memory)
+        self._peak_memory = max(self._peak_memory, memory.total)
         self._peak_threads = max(self._peak_threads, threads)
-        return UsageSample(cpu=max(cpu, self._sampled_cpu), memory=memory, processes=threads)
+        return UsageSample(
+            cpu=max(cpu, self._sampled_cpu),
+            memory=memory.total,
+            shared_memory=memory.shared,
+            processes=threads,
+        )
 
-    def _measure_memory(self, pids: Sequence[int], file_bytes: int, shm_bytes: int) -> int:
+    def _measure_memory(self, pids: Sequence[int], file_bytes: int, shm_bytes: int) -> _Memory:
         """Like ``measure_memory``. Processes that could use up the executor's memory are paused meanwhile."""
         rss = _total_memory(pids, _read_rss, file_bytes, shm_bytes)
-        growth = rss - self._last_rss
-        self._last_rss = rss
-        if rss <= self._limits.memory:
+        growth = rss.total - self._last_rss
+        self._last_rss = rss.total
+        if rss.total <= self._limits.memory:
             return rss
         must_pause = len(pids) > 1 and growth > 0 and read_available_memory() < _LOW_MEMORY_BYTES
         with pause_descendants(self._init_pid) if must_pause else contextlib.nullcontext():
@@ -159,8 +165,11 @@ def count_oom_kills() -> int:
 
 
 @contextlib.contextmanager
-def pause_descendants(init_pid: int) -> Iterator[None]:
-    """Stop all descendants of the init within the block. Those that were already stopped stay stopped."""
+def pause_descendants(init_pid: int) -> Iterator[bool]:
+    """Stop all descendants of the init within the block. Those that were already stopped stay stopped.
+
+    Yield whether all have stopped in time. One in a long system call may not have.
+    """
     paused: dict[int, None] = {}
     deadline = time.monotonic() + _PAUSE_TIMEOUT_SECONDS  # noqa: TID251 - waits for the kernel
     try:
@@ -172,7 +181,7 @@ def pause_descendants(init_pid: int) -> Iterator[None]:
             if time.monotonic() > deadline:  # noqa: TID251 - waits for the kernel
                 break
             time.sleep(_PAUSE_POLL_SECONDS)  # noqa: TID251 - waits for the kernel
-        yield
+        yield not running
     finally:
         for pid in reversed(paused):
             _send_signal(pid, signal.SIGCONT)
@@ -231,10 +240,10 @@ def _read_process_stats(pid: int) -> _ProcessStats | None:
 
 def measure_memory(pids: Sequence[int], max_bytes: int, file_bytes: int, shm_bytes: int) -> int:
     """Return the processes' memory in bytes. Up to ``max_bytes``, shared pages may count repeatedly."""
-    memory = _total_memory(pids, _read_rss, file_bytes, shm_bytes)
+    memory = _total_memory(pids, _read_rss, file_bytes, shm_bytes).total
     if memory > max_bytes:
         # RSS overcounts shared pages. PSS is slower to read, so use it only to confirm.
-        return _total_memory(pids, _read_pss, file_bytes, shm_bytes)
+        return _total_memory(pids, _read_pss, file_bytes, shm_bytes).total
     return memory
 
 
@@ -245,18 +254,24 @@ def measure_cpu_seconds(pids: Iterable[int]) -> float:
     )
 
 
+class _Memory(NamedTuple):
+    """In bytes, like ``memory`` and ``shared_memory`` of a ``UsageSample``."""
+
+    total: int
+    shared: int
+
+
 def _total_memory(
     pids: Iterable[int],
     read_memory: Callable[[int], tuple[int, int]],
     file_bytes: int,
     shm_bytes: int,
-) -> int:
-    """Return the processes' memory in bytes, including ``shm_bytes`` in /dev/shm but not other mapped
-    files.
-    """
+) -> _Memory:
+    """Return the processes' memory, including ``shm_bytes`` in /dev/shm but not other mapped files."""
     usages = [read_memory(pid) for pid in pids]
     mapped = sum(shared_mapped for _, shared_mapped in usages)
-    return sum(private for private, _ in usages) + max(shm_bytes, mapped - file_bytes)
+    shared = max(0, mapped - file_bytes - shm_bytes)
+    return _Memory(sum(private for private, _ in usages) + shm_bytes + shared, shared)
 
 
 def _read_rss(pid: int) -> tuple[int, int]:

@@ -16,10 +16,10 @@ from accord.core.model.errors import MemoryShortage, SandboxError, Starved
 from accord.core.model.limits import MIB, Limits
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, MemoryBudget
-from accord.sandbox.accounting.base import Meter, UsageTotal
+from accord.sandbox.accounting.base import Meter, UsageSample, UsageTotal
 from accord.sandbox.accounting.disk import INODE_OVERHEAD_BYTES, DiskUsage
 from accord.sandbox.accounting.pauses import PauseMeter
-from accord.sandbox.accounting.procfs import kill_descendants
+from accord.sandbox.accounting.procfs import kill_descendants, pause_descendants
 from accord.sandbox.accounting.supervisor import SupervisorMeter
 from accord.sandbox.accounting.wall_time import WallMeter
 from accord.sandbox.command.io import count_bytes
@@ -198,14 +198,16 @@ class LimitEnforcer:
             return
 
         file_bytes, shm_bytes, over_disk_limit = self._measure_disk(fresh=False)
-        memory_file_bytes = file_bytes if self._sandbox.disk_meter.in_memory else 0
-        sample = self._meter.sample(memory_file_bytes, shm_bytes)
+        in_memory = self._sandbox.disk_meter.in_memory
+        sample = self._meter.sample(file_bytes if in_memory else 0, shm_bytes)
+        if in_memory and self._is_over_limit_by_shared_memory(sample):
+            sample = self._discount_changed_files(sample, file_bytes)
+            file_bytes, _, over_disk_limit = self._measure_disk(fresh=False)
+        memory_file_bytes = file_bytes if in_memory else 0
         cpu = self._sampled_cpu = sample.cpu + self._supervisor_meter.read_seconds()
 
         # Tell the schedule how soon the program could reach a limit.
-        free_memory = self._limits.memory - sample.memory
-        if not self._has_cgroup:
-            free_memory += self._imported_bytes + self._cached_bytes
+        free_memory = self._compute_free_memory(sample)
         seconds_on_one_cpu = min(
             self._limits.cpu - cpu,
             free_memory / _MAX_MEMORY_BYTES_PER_SECOND,
@@ -238,6 +240,42 @@ class LimitEnforcer:
             self.on_limit_exceeded("processes")
         else:
             self._enforce_wall_limit(cpu)
+
+    def _compute_free_memory(self, sample: UsageSample) -> int:
+        """Return the bytes left until the memory limit; negative beyond it."""
+        free_memory = self._limits.memory - sample.memory
+        if not self._has_cgroup:
+            free_memory += self._imported_bytes + self._cached_bytes
+        return free_memory
+
+    def _is_over_limit_by_shared_memory(self, sample: UsageSample) -> bool:
+        """Return whether the sample exceeds the memory limit only by bytes that may be files."""
+        return 0 < -self._compute_free_memory(sample) <= sample.shared_memory
+
+    def _discount_changed_files(self, sample: UsageSample, file_bytes: int) -> UsageSample:
+        """Return the sample without the files that it took for shared memory.
+
+        ``file_bytes`` was measured before the sample, so it lacks what the program wrote in between.
+        """
+        growth = max(0, self._measure_disk(fresh=True)[0] - file_bytes)
+        written = min(growth, sample.shared_memory)
+        sample = msgspec.structs.replace(
+            sample, memory=sample.memory - written, shared_memory=sample.shared_memory - written
+        )
+
+        # Only a cgroup sees the pages of a file that is being deleted.
+        may_be_deleting = (
+            self._has_cgroup and not self._sandbox.disk_meter.counts_files_being_deleted
+        )
+        if not (may_be_deleting and self._is_over_limit_by_shared_memory(sample)):
+            return sample
+
+        # A process stops only after its deletion has ended. One that keeps running gets no second sample.
+        with pause_descendants(self._sandbox.pid) as is_paused:
+            if not is_paused:
+                return sample
+            file_bytes, shm_bytes, _ = self._measure_disk(fresh=True)
+            return self._meter.sample(file_bytes, shm_bytes)
 
     def _sample_wall_time(self, cpu: float) -> float | None:
         """Return the charged time if a sample is due. A deadline that was missed becomes the wall limit."""
