@@ -31,8 +31,9 @@ from accord.gateway.app import GatewayApp, make_app
 from accord.judicator.daemons.assimilator import AppendAssimilator
 from accord.judicator.extension import ExtensionFactory
 from accord.judicator.service import JudicatorService
+from accord.ports.blobs import BlobStore
 from accord.ports.reports import AssignedReplica, FinishedReplica, HeldReplica, Report
-from accord.ports.store import Chunk
+from accord.ports.store import Chunk, Store
 from accord.system.clock import SystemClock, SystemIds
 from tests.support.apps import judicator_apps
 from tests.support.memory.blobs import MemoryBlobs
@@ -167,7 +168,7 @@ class Site:
         self,
         judicator: JudicatorService,
         settings: Settings,
-        store: MemoryStore,
+        store: Store,
         clock: OffsetClock,
         apps: bool = True,
     ) -> None:
@@ -239,19 +240,23 @@ def open_site(
     apps: bool = True,
     extensions: Sequence[ExtensionFactory] = (),
     lease: float = JudicatorSettings().lease,
+    storage: tuple[Store, BlobStore] | None = None,
     **gateway: Any,
 ) -> Iterator[Site]:
-    """Yield a running site. ``gateway`` overrides settings; ``apps=False`` leaves only the kernel."""
+    """Yield a running site. ``gateway`` overrides settings; ``apps=False`` leaves only the kernel.
+
+    ``storage`` replaces the adapters in memory.
+    """
     clock = OffsetClock()
     settings = Settings(
         gateway=GatewaySettings(**{"max_body_bytes": 4 << 20, **gateway}),
         sandbox=SandboxSettings(max_archive_bytes=1 << 20, max_archive_entries=100),
     )
 
-    store = MemoryStore(clock)
+    store, blobs = storage or (MemoryStore(clock), MemoryBlobs(clock))
     judicator = JudicatorService(
         store=store,
-        blobs=MemoryBlobs(clock),
+        blobs=blobs,
         registry=MemoryRegistry(clock),
         clock=clock,
         ids=SystemIds(),

@@ -1,6 +1,6 @@
 """Recordings of released versions, one directory each, for the promises in docs/compatibility.md.
 
-``python -m tests.support.releases`` records the current version. A recording never changes after its release.
+``python -m tests.support.releases VERSION`` records one. A recording is never changed or deleted.
 """
 
 from __future__ import annotations
