@@ -47,7 +47,7 @@ RELEASE := $(DEV) $(VENV)/.clients $(GROUP)release $(GROUP)dist
 CORE_TESTS := tests/e2e/test_readme.py \
   tests/integration/sandbox/test_sandbox.py tests/integration/sandbox/test_attacks.py \
   tests/integration/stores/test_store.py::TestSqliteStore tests/integration/stores/test_blobs.py::TestFileBlobs \
-  tests/integration/repo/test_docs.py tests/integration/repo/test_tree.py
+  tests/integration/stores/test_old_formats.py::TestSqlite tests/integration/repo/test_docs.py tests/integration/repo/test_tree.py
 DIRS := .
 MINUTES ?= 60
 # Number of parallel test workers. Tests often wait, so the default is one more than

@@ -47,6 +47,7 @@ from accord.stores.factory import (
     etcd_client,
     mongo_client,
     open_cluster_blobs,
+    open_cluster_store,
     open_local_blobs,
     open_registry,
     open_store,
@@ -257,14 +258,13 @@ def _open_cluster_backends(settings: Settings, stop: threading.Event) -> _Backen
     """Wait until the replica set accepts writes, then open the backends. Return None if stopped first."""
     from accord.stores.health import ServerHealth
     from accord.stores.mongodb.client import load_shared_key
-    from accord.stores.mongodb.store import MongoStore
 
     while not stop.is_set():
         with ExitStack() as cleanup:  # closes everything if this attempt fails
             try:
                 client = mongo_client(settings)
                 cleanup.callback(client.close)
-                store = MongoStore(client, SystemClock())
+                store = open_cluster_store(settings, client)
                 cleanup.callback(store.close)
                 _import_tokens(settings, store)
                 blobs = open_cluster_blobs(settings, client, store)

@@ -34,11 +34,9 @@ from typing import IO, Any, cast
 
 import msgspec
 
-from accord.core.lifecycle.batch import Batch
 from accord.core.model.errors import AccordError, Corrupt, Unavailable
 from accord.core.model.ids import Digest, RegistrationId, UserName
 from accord.core.model.serialization import FORMAT_VERSION, Decoder, encode
-from accord.core.model.task import Task
 from accord.core.model.user import Token, User
 from accord.core.scheduling.executor import Credit, Executor, ExecutorState
 from accord.core.scheduling.reputation import Reliability
@@ -48,7 +46,7 @@ from accord.stores import s3
 from accord.stores.checked_blobs import hash_blob
 from accord.stores.common import chunk_by_size
 from accord.stores.damage import Damage, StoreScan
-from accord.stores.versions import OLDEST_BACKUP_FORMAT, OLDEST_RELEASE
+from accord.stores.old_formats.tasks import read_batch, read_task
 from accord.system import logs
 from accord.system.clock import BackgroundLoop, SystemClock, SystemIds
 
@@ -304,12 +302,6 @@ def _parse_header(path: Path, data: bytes) -> BackupHeader:
         raise Corrupt(f"{path} is not an Accord backup.") from error
     if header.format > FORMAT_VERSION:
         raise Corrupt(f"{path} was made by Accord {header.version}. Upgrade this one first.")
-    if header.format < OLDEST_BACKUP_FORMAT:
-        raise Corrupt(
-            f"{path} was made by Accord {header.version}, which is too old. Nothing was restored. "
-            "Restore it with that version, upgrade one minor version at a time to "
-            f"{OLDEST_RELEASE}, and make a new backup."
-        )
     return _header_decoder.decode(data)
 
 
@@ -351,7 +343,7 @@ def restore_backup(
     """Restore a verified backup into an empty store. Raises Corrupt if the file is damaged.
 
     ``check_abort`` is called before each member and may raise to stop the restore. ``file`` is as in
-    ``verify_backup``.
+    ``verify_backup``. The records of an earlier release must be migrated afterwards.
     """
     with _translate_archive_errors(path), ThreadPoolExecutor(_CONCURRENT_PUTS) as pool:
         puts: deque[Future[None]] = deque()
@@ -415,9 +407,7 @@ def _restore_records(
         documents = [document for _, document in group]
         if kind is RecordKind.TASK:  # tasks precede batches, so batch counters include them
             for start in range(0, len(documents), TASKS_PER_INSERT):
-                commit(
-                    Writes(added=[*map(_read_task, documents[start : start + TASKS_PER_INSERT])])
-                )
+                commit(Writes(added=[*map(read_task, documents[start : start + TASKS_PER_INSERT])]))
         else:
             for document in documents:
                 if kind in _FENCED_RECORDS:
@@ -427,8 +417,6 @@ def _restore_records(
 
 
 _replace = msgspec.structs.replace
-_read_task = Decoder(Task)
-_read_batch = Decoder(Batch)
 _read_executor = Decoder(Executor)
 _read_reliability = Decoder(Reliability)
 _read_credit = Decoder(Credit)
@@ -456,7 +444,7 @@ def _put_key_value(store: Store, document: bytes) -> None:
 
 
 _FENCED_RECORDS: Mapping[RecordKind, Callable[[bytes], Writes]] = {
-    RecordKind.BATCH: lambda document: Writes(added_batches=[_read_batch(document)]),
+    RecordKind.BATCH: lambda document: Writes(added_batches=[read_batch(document)]),
     RecordKind.EXECUTOR: _restore_executor,
     RecordKind.RELIABILITY: lambda document: Writes(reliability=[_read_reliability(document)]),
     RecordKind.CREDIT: lambda document: Writes(credit=_read_credit(document)),

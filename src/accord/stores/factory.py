@@ -8,20 +8,22 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from accord import __version__
 from accord.config import Settings, format_address, is_loopback, local_judicator_address
-from accord.core.lifecycle.batch import BatchQuery
 from accord.core.model.errors import Corrupt, Invalid, Unavailable
 from accord.core.model.ids import Digest
 from accord.ports.blobs import BlobStore
 from accord.ports.registry import RegisteredJudicator, Registry
 from accord.ports.store import KeyValue, Store
 from accord.stores.bucket_owner import identify_place
+from accord.stores.rewriting import RewritableStore, is_migrated
 from accord.stores.s3 import scan_values
 from accord.stores.sqlite.blobs import FileBlobStore, find_blob_file
+from accord.stores.sqlite.database import lock_directory
 from accord.stores.sqlite.registry import StaticRegistry
 from accord.stores.sqlite.store import ReplacementDatabase, SqliteStore
 from accord.stores.tiered_blobs import TieredBlobStore
@@ -41,11 +43,61 @@ def store_path(settings: Settings) -> Path:
 
 
 def open_store(settings: Settings) -> Store:
+    """Open the store, after migrating what an earlier release has written. Raises Unavailable or Corrupt."""
     if settings.node.role:
-        from accord.stores.mongodb.store import MongoStore
+        return open_cluster_store(settings, mongo_client(settings))
 
-        return MongoStore(mongo_client(settings), SystemClock())
-    return SqliteStore(store_path(settings), SystemClock())
+    with ExitStack() as on_error:
+        store = SqliteStore(store_path(settings), SystemClock())
+        on_error.callback(store.close)
+        if not is_migrated(store):
+            with lock_directory(store_path(settings).parent):
+                if not is_migrated(store):  # by the process that held the lock
+                    _take_store_directory(settings)
+                    _migrate(store, open_local_blobs(settings, store))
+            store.resume_time()
+        on_error.pop_all()
+    return store
+
+
+def open_cluster_store(settings: Settings, client: Client) -> Store:
+    """Like ``open_store``, with a client that the caller closes."""
+    from accord.stores.mongodb.store import MongoStore
+
+    with ExitStack() as on_error:
+        check_unused = partial(_check_no_judicator_runs, settings)
+        store = MongoStore(client, SystemClock(), check_unused=check_unused)
+        on_error.callback(store.close)
+        if not is_migrated(store):
+            _migrate(store, open_cluster_blobs(settings, client, store))
+        on_error.pop_all()
+    return store
+
+
+def _migrate(store: RewritableStore, blobs: BlobStore) -> None:
+    from accord.stores.old_formats.migration import migrate_documents  # rarely needed
+
+    migrate_documents(store, blobs, SystemClock())
+
+
+def _check_no_judicator_runs(settings: Settings) -> None:
+    """Raise Unavailable if one does. It must be older, because this version migrates before it registers."""
+    if running := open_registry(settings).judicators():
+        names = ", ".join(member.name for member in running)
+        raise Unavailable(
+            f"Judicators {names} run an earlier version of Accord. Stop them, so that this version can "
+            "migrate the data."
+        )
+
+
+def _take_store_directory(settings: Settings) -> None:
+    """Prepare the store's directory for files that root is about to write.
+
+    If root owns the directory, the next start changes the owner of all its files to the judicator's user.
+    """
+    directory = store_path(settings).parent
+    if os.geteuid() == 0 and directory.exists():
+        os.chown(directory, 0, 0)
 
 
 def find_local_blob(data_dir: Path, digest: Digest) -> Path:
@@ -71,11 +123,9 @@ def open_storage(settings: Settings) -> Iterator[tuple[Store, TieredBlobStore]]:
     """Open the store and the blob store for the duration of the context. Raises Unavailable."""
     with ExitStack() as stack:
         if settings.node.role:
-            from accord.stores.mongodb.store import MongoStore
-
             client = mongo_client(settings)
             stack.callback(client.close)
-            store: Store = MongoStore(client, SystemClock())
+            store = open_cluster_store(settings, client)
             blobs = open_cluster_blobs(settings, client, store)
         else:
             store = open_store(settings)
@@ -124,7 +174,7 @@ JUDICATOR_STOP_TIMEOUT_SECONDS = 60.0
 """How long a restore waits for the cluster's judicators to exit."""
 _POLL_INTERVAL_SECONDS = 0.2
 
-RestoreTarget = tuple[Store, BlobStore, Callable[[], None]]
+RestoreTarget = tuple[RewritableStore, BlobStore, Callable[[], None]]
 """The store, the blobs, and a check that raises Unavailable once another restore has taken over."""
 
 
@@ -143,9 +193,9 @@ def open_restore_target(
     return open_target(settings, force=force)
 
 
-def _check_empty(store: Store) -> None:
+def _check_empty(store: RewritableStore) -> None:
     task_count = sum(store.counts().values())
-    if task_count or store.search_batches(BatchQuery(limit=1)):
+    if task_count or store.scan_batch_documents(""):
         raise Invalid(
             f"The store is not empty: it has {task_count} tasks, and possibly batches. Restore into "
             "an empty store, or pass --force to replace everything."
@@ -156,14 +206,10 @@ def _check_empty(store: Store) -> None:
 def _local_restore_target(settings: Settings, *, force: bool) -> Iterator[RestoreTarget]:
     path = store_path(settings)
     if path.exists() and not force:
-        with closing(open_store(settings)) as existing:
+        with closing(SqliteStore(path, SystemClock())) as existing:
             _check_empty(existing)
 
-    if os.geteuid() == 0 and path.parent.exists():
-        # If root owns the directory, the next start changes the owner of all its files to the
-        # judicator's user.
-        os.chown(path.parent, 0, 0)
-
+    _take_store_directory(settings)
     replacement = ReplacementDatabase(path)
     replacement.discard()
     try:
@@ -185,7 +231,7 @@ def _read_bucket_index(settings: Settings) -> list[KeyValue]:
     if not store_path(settings).exists():
         return []
     try:
-        with closing(open_store(settings)) as store:
+        with closing(SqliteStore(store_path(settings), SystemClock())) as store:
             return list(scan_values(store))
     except Corrupt as error:
         logs.get_logger("store").warning(
@@ -204,7 +250,9 @@ def _cluster_restore_target(settings: Settings, *, force: bool) -> Iterator[Rest
         marker = RestoreMarker(client)
 
         def check() -> None:
-            with closing(MongoStore(client, SystemClock(), restoring=True)) as existing:
+            check_unused = partial(_check_no_judicator_runs, settings)
+            existing = MongoStore(client, SystemClock(), restoring=True, check_unused=check_unused)
+            with closing(existing):
                 _check_empty(existing)
 
         was_in_progress = marker.is_in_progress()  # if so, the data is from an unfinished restore

@@ -5,7 +5,7 @@ versions.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 
 import msgspec
@@ -20,19 +20,17 @@ from accord.core.model.ids import (
     UserName,
 )
 from accord.core.model.replica import Phase, Replica
-from accord.core.model.result import Verdict
 from accord.core.model.serialization import encode
 from accord.core.scheduling.executor import Credit
 from accord.core.scheduling.reputation import Reliability
 from accord.ports.store import Chunk, Fence, ReplicaProgress, Writes
 from accord.stores.mongodb import schema, tasks
-from accord.stores.mongodb.backup import RestoreMarker
 from accord.stores.mongodb.database import TRANSACTION_TIMEOUT_SECONDS, Database
 from accord.stores.mongodb.fence import advance_fence
+from accord.stores.mongodb.migrations import migrate_schema
 from accord.stores.mongodb.output import REPLICAS_PER_DELETE
 from accord.stores.mongodb.store import MongoStore
 from accord.system.clock import SystemClock
-from tests.support.clock import FakeClock
 from tests.support.concurrency import run_concurrently
 from tests.support.mongodb_server import ReplicaSet
 from tests.support.samples import (
@@ -40,7 +38,6 @@ from tests.support.samples import (
     batch,
     batch_id,
     executor,
-    judged,
     running,
     task,
     task_id,
@@ -221,49 +218,15 @@ def test_a_database_that_needs_a_newer_accord_is_refused(stores, replica_set):
         collection.replace_one({"_id": "schema"}, original)
 
 
-@pytest.mark.parametrize(
-    "versions",
-    [{"version": 9, "min_version": 9}, {"version": 9, "min_version": 10}],
-    ids=["older", "interrupted migration"],
-)
-def test_too_old_database_is_refused_and_left_untouched(replica_set, versions):
-    database = replica_set.client["old"]
-    document = {"_id": "schema", **versions}
-    database["schema"].insert_one(document)
-    with pytest.raises(Corrupt, match=r"run Accord 0\.6 on this data"):
-        MongoStore(replica_set.client, SystemClock(), database="old")
-    with pytest.raises(Corrupt, match="too old"):
-        RestoreMarker(replica_set.client, "old").acquire()
-    assert database.list_collection_names() == ["schema"]
-    assert list(database["schema"].find()) == [document]
-    replica_set.client.drop_database("old")
-
-
 def test_judicators_that_start_together_make_one_schema(replica_set):
     replica_set.client.drop_database("new")
     databases = [Database(replica_set.client, "new") for _ in range(4)]
-    run_concurrently([partial(schema.migrate_schema, database) for database in databases])
+    run_concurrently([partial(migrate_schema, database) for database in databases])
     assert set(databases[0]["tasks"].index_information()) == {
         "_id_",
         *(index.document["name"] for index in schema.TASK_INDEXES),
     }
     replica_set.client.drop_database("new")
-
-
-def test_a_database_of_version_0_6_is_migrated_and_closed_to_that_version(replica_set):
-    client, clock = replica_set.client, FakeClock()
-    database = Database(client, "previous")
-    with closing(MongoStore(client, clock, "previous", clock.now)) as store:
-        commit(store, added_batches=[batch()], added=[judged(1, Verdict.TIME_LIMIT)])
-    database["schema"].replace_one({"_id": "schema"}, {"version": 10, "min_version": 10})
-
-    run_concurrently([partial(schema.migrate_schema, database)] * 3)
-
-    with closing(MongoStore(client, clock, "previous", clock.now)) as store:
-        assert store.search(TaskQuery(status=("time_limit",))).total == 1
-    with pytest.raises(Corrupt, match="a newer Accord wrote it"):
-        schema.migrate_schema(database, {10: schema.MIGRATIONS[10]})
-    client.drop_database("previous")
 
 
 def write_as_other_version(

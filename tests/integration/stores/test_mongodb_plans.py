@@ -19,10 +19,11 @@ from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.status import Status, TaskQuery, index_of
 from accord.core.model.ids import Digest, ExecutorName, TokenId, UserName, batch_task_id
 from accord.core.model.user import User
-from accord.stores.mongodb import batches, schema, tasks
+from accord.stores.mongodb import batches, tasks
 from accord.stores.mongodb.client import REPLICA_SET_NAME
 from accord.stores.mongodb.counters import CounterChanges
 from accord.stores.mongodb.database import Database
+from accord.stores.mongodb.migrations import migrate_schema
 from accord.stores.mongodb.store import MongoStore
 from tests.support.clock import FakeClock
 from tests.support.samples import START_TIME, batch, batch_id, running, succeeded, task, task_id
@@ -95,7 +96,7 @@ class PopulatedStore:
 
         many = [batch(n, closed=None if n % 9 else START_TIME, key=str(n)) for n in range(2, 300)]
         database["batches"].insert_many([batches._new_document(one) for one in many])
-        schema.migrate_schema(database)
+        migrate_schema(database)
 
         changes = CounterChanges()
         changes.batches.update((one.id, one) for one in (batch(), *many))

@@ -23,7 +23,6 @@ from accord.stores.sqlite import SqliteStore, database
 from accord.stores.sqlite.database import connect, load_migrations, migrate, stop_at
 from accord.stores.sqlite.queues import QUEUE_ID_TTL_SECONDS
 from accord.stores.sqlite.writer import GroupCommitWriter
-from accord.stores.versions import OLDEST_SQLITE_SCHEMA
 from tests.support.clock import FakeClock
 from tests.support.concurrency import in_background, run_concurrently
 from tests.support.leaks import open_descriptors
@@ -562,27 +561,6 @@ def test_unopenable_file_raises_unavailable(path):
         SqliteStore(path, FakeClock())
 
 
-@pytest.mark.parametrize("version", [1, 10])
-def test_a_store_older_than_version_0_6_is_refused_and_left_untouched(path, version):
-    path.parent.mkdir()
-    with closing(connect(path, writable=True)) as db:
-        db.execute("CREATE TABLE schema (version INTEGER PRIMARY KEY, applied REAL)")
-        db.execute("INSERT INTO schema VALUES (?, 0)", (version,))
-    before = path.read_bytes()
-    with pytest.raises(Corrupt, match=r"run Accord 0\.6 on this data"):
-        SqliteStore(path, FakeClock())
-    assert {file: file.read_bytes() for file in path.parent.iterdir()} == {path: before}
-
-
-def test_a_store_of_version_0_6_is_migrated(path):
-    path.parent.mkdir()
-    with closing(connect(path, writable=True)) as db:
-        migrate(db, FakeClock(), {11: load_migrations()[11]})
-    with closing(SqliteStore(path, FakeClock())) as store:
-        commit(store, added_batches=[batch()], added=[task(1, batch=BATCH_ID)])
-        assert store.counts() == {Status.PENDING: 1}
-
-
 def test_a_query_is_stopped_at_its_deadline_and_its_connection_still_works(tmp_path):
     endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
     with closing(connect(tmp_path / "db", writable=True)) as db:
@@ -593,26 +571,27 @@ def test_a_query_is_stopped_at_its_deadline_and_its_connection_still_works(tmp_p
 
 def test_migrations_are_numbered_without_gaps():
     versions = list(load_migrations())
-    assert versions == list(range(OLDEST_SQLITE_SCHEMA, versions[-1] + 1))
+    assert versions == list(range(1, versions[-1] + 1))
 
 
 def test_a_migration_that_fails_changes_nothing(tmp_path):
-    one, two = tmp_path / "0100.sql", tmp_path / "0101.sql"
+    one, two = tmp_path / "0101.sql", tmp_path / "0102.sql"
     one.write_text("CREATE TABLE a (x);\n")
     two.write_text("CREATE TABLE b (x); -- and then\nCREATE TABLE a (x);\n")
-    db = connect(tmp_path / "x.db", writable=True)
-    with pytest.raises(sqlite3.OperationalError, match="already exists"):
-        migrate(db, FakeClock(), {100: one, 101: two})
-    assert db.execute("SELECT name FROM sqlite_schema").fetchall() == []
-    two.write_text("CREATE TABLE b (x);\n")
-    migrate(db, FakeClock(), {100: one})
-    migrate(db, FakeClock(), {100: one, 101: two})
-    migrate(db, FakeClock(), {100: one, 101: two})
-    assert db.execute("SELECT version, applied FROM schema").fetchall() == [
-        (100, START_TIME),
-        (101, START_TIME),
-    ]
-    db.close()
+    steps = {100: one, 101: one, 102: two}
+    with closing(connect(tmp_path / "x.db", writable=True)) as db:
+        migrate(db, FakeClock(), {100: one})
+        with pytest.raises(sqlite3.OperationalError, match="already exists"):
+            migrate(db, FakeClock(), steps)
+        assert db.execute("SELECT * FROM sqlite_schema WHERE name IN ('a', 'b')").fetchall() == []
+
+        two.write_text("CREATE TABLE b (x);\n")
+        migrate(db, FakeClock(), steps)
+        migrate(db, FakeClock(), steps)
+        assert db.execute("SELECT * FROM schema").fetchall() == [
+            (100, START_TIME),
+            (102, START_TIME),
+        ]
 
 
 def test_empty_queues_are_pruned(path):

@@ -10,14 +10,15 @@ from contextlib import contextmanager
 import pytest
 import urllib3
 
-from accord.client import AccordClientError, Client
+from accord.client import Client
 from accord.ports.calls import KERNEL_SERVICE
 from accord.programs.locate import format_version, read_version
-from tests.release.upgrade.previous import PENDING_TAG, PROTOCOL_REVISION, install_previous_release
 from tests.support.command_line import run_accord
 from tests.support.concurrency import in_background
 from tests.support.conda_programs import install_for_tests
-from tests.support.releases import find_changes
+from tests.support.releases.installation import COMMITS, install_release
+from tests.support.releases.responses import fetch_responses, find_differences, make_http_getter
+from tests.support.releases.work import PENDING_TAG, check_work_continues
 from tests.support.running_cluster import RunningCluster
 from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
@@ -26,60 +27,52 @@ pytestmark = pytest.mark.timeout(900)
 
 JUDICATORS = ("judicator-1", "judicator-2", "judicator-3")
 RECOVERY_TIMEOUT_SECONDS = 180.0
-SOLUTION = "read n; echo $((2 * n))"
-
-previous = pytest.fixture(scope="module")(install_previous_release)
-
-
-def check_upgraded(previous, url, subjects, before):
-    assert find_changes(before, previous.describe(url, subjects)) == []
-    with Client(url) as admin, Client(url, token=subjects["tokens"]["linus"]) as student:
-        poll_until(
-            lambda: admin.get(subjects["pending"]).done,
-            RECOVERY_TIMEOUT_SECONDS,
-            "an executor with the tag runs the task",
-        )
-        assert admin.get(subjects["pending"]).stdout == "resumed\n"
-        admin.wait_batch(subjects["pending_batch"])
-        results = admin.batch_results(subjects["pending_batch"])
-        assert [result["stdout"] for result in results] == ["0\n", "1\n", "2\n"]
-        source = "import answer; print(answer.VALUE)"
-        assert admin.run(source, language="python", environment="packages").stdout == "42\n"
-        solution = student.submit_to("double", f"{SOLUTION}  # after the upgrade", language="bash")
-        assert student.wait(solution.id).verdict == "ok"
-        with pytest.raises(AccordClientError, match=r"closed|deadline"):
-            student.submit_to("exam", f"{SOLUTION}  # after the upgrade", language="bash")
+PROTOCOL_REVISION = 5
+"""The revision of the latest release's Thrift service. Its nodes are refused only if ours differs."""
 
 
+@pytest.mark.parametrize("version", COMMITS)
 def test_one_machine_is_upgraded_in_place_or_from_its_backup_and_never_downgraded(
-    previous, tmp_path
+    version, tmp_path
 ):
-    data, restored = tmp_path / "data", tmp_path / "restored"
-    old_backup, new_backup = str(tmp_path / "old.tar.gz"), str(tmp_path / "new.tar.gz")
-    server = RunningServer(data)
-    server.python = (previous.python,)
-    try:
-        server.start()
-        subjects = previous.fill(server.url)
-        before = previous.describe(server.url, subjects)
-        assert previous.accord("admin", "backup", old_backup, "--data", str(data)).returncode == 0
-    finally:
-        server.stop()
-    # Late, excused, late and half right.
-    assert [float(row["double"]) for row in before["scores"]] == [1.5, 2, 0.75]
-
-    assert run_accord(None, "admin", "backup", new_backup, "--data", str(data)).returncode == 0
-    assert run_accord(None, "admin", "restore", old_backup, "--data", str(restored)).returncode == 0
-    for directory in (data, restored):
-        server = RunningServer(directory, ["--executor-tags", PENDING_TAG])
+    data, restored, backup = tmp_path / "data", tmp_path / "restored", tmp_path / "old.tar.gz"
+    with install_release(version) as old:
+        server = RunningServer(data)
+        server.python = (old.python,)
         try:
             server.start()
-            check_upgraded(previous, server.url, subjects, before)
+            subjects = old.fill(server.url, data)
+            before = fetch_responses(make_http_getter(server.url), subjects)
+            old.back_up(data, backup)
+            too_early = run_accord(None, "token", "list", "--data", str(data))
+            assert b"An earlier version of Accord" in too_early.stderr
         finally:
             server.stop()
 
-    refusal = previous.accord("up", "--port", "0", "--data", str(data))
-    assert "a newer Accord wrote it" in refusal.stderr
+        # Any command migrates the data, also as root, whose files the services could not read.
+        assert run_accord(None, "admin", "verify-store", "--data", str(data)).returncode == 0
+        assert (
+            run_accord(None, "admin", "restore", str(backup), "--data", str(restored)).returncode
+            == 0
+        )
+        for directory in (data, restored):
+            server = RunningServer(directory)
+            try:
+                server.start()
+                check_responses(server.url, subjects, before)
+                server.stop()
+                server = RunningServer(directory, ["--executor-tags", PENDING_TAG])
+                server.start()
+                check_work_continues(server.url, subjects)
+            finally:
+                server.stop()
+
+        refusal = old.accord("token", "list", "--data", str(data))
+        assert "a newer Accord wrote it" in refusal.stderr
+
+
+def check_responses(url, subjects, before):
+    assert find_differences(before, fetch_responses(make_http_getter(url), subjects)) == []
 
 
 @contextmanager
@@ -144,42 +137,46 @@ def read_error(url):
     return urllib3.request("GET", f"{url}/api/v1/tasks", retries=False).data.decode()
 
 
-def test_a_cluster_is_upgraded_as_a_whole_and_refuses_old_judicators(previous, tmp_path):
+@pytest.mark.parametrize("version", [min(COMMITS), max(COMMITS)])
+def test_a_cluster_is_upgraded_as_a_whole_and_refuses_old_judicators(version, tmp_path):
     cluster = RunningCluster(tmp_path / "cluster", executors=1)
-    first_data = str(cluster.directory / JUDICATORS[0])
-    cluster.python = previous.python
-    try:
-        cluster.start()
-        subjects = previous.fill(cluster.url)
-        before = previous.describe(cluster.url, subjects)
-        config = cluster.directory / JUDICATORS[0] / "run" / "judicator.settings.json"
-        old_config = config.read_text()
+    first_data = cluster.directory / JUDICATORS[0]
+    with install_release(version) as old:
+        cluster.python = old.python
+        try:
+            cluster.start()
+            subjects = old.fill(cluster.url, first_data)
+            before = fetch_responses(make_http_getter(cluster.url), subjects)
+            cluster.python = sys.executable
+            if version == max(COMMITS):
+                too_early = run_accord(None, "token", "list", "--data", str(first_data))
+                assert b"run an earlier version of Accord" in too_early.stderr
 
-        # The gateway and the executor are forgotten at first.
-        for name in JUDICATORS:
-            cluster.accord("down", name)
-        cluster.python = sys.executable
-        cluster.start()
-        if KERNEL_SERVICE.revision == PROTOCOL_REVISION:
-            assert find_changes(before, previous.describe(cluster.url, subjects)) == []
-        else:
-            wait_for_refusal(cluster, "executor-1", "executor")
-            poll_until(
-                lambda: "Stop all nodes, upgrade them" in read_error(cluster.url),
-                RECOVERY_TIMEOUT_SECONDS,
-                "the gateway tells its clients why it is refused",
-            )
+            # The gateway and the executor are forgotten at first.
+            for name in JUDICATORS:
+                cluster.accord("down", name)
+            cluster.start()
+            if version == max(COMMITS) and KERNEL_SERVICE.revision != PROTOCOL_REVISION:
+                wait_for_refusal(cluster, "executor-1", "executor")
+                poll_until(
+                    lambda: "Stop all nodes, upgrade them" in read_error(cluster.url),
+                    RECOVERY_TIMEOUT_SECONDS,
+                    "the gateway tells its clients why it is refused",
+                )
 
-        for name in ("gateway-1", "executor-1"):
-            cluster.accord("down", name)
-        configure(cluster, "executor-1", "executor", tags=[PENDING_TAG])
-        cluster.start()
-        check_upgraded(previous, cluster.url, subjects, before)
-        config.write_text(old_config)  # as the previous release would when it starts
-        refusal = previous.accord("token", "list", "--data", first_data)
-        assert "a newer Accord wrote it" in refusal.stderr
-    finally:
-        cluster.stop()
+            for name in ("gateway-1", "executor-1"):
+                cluster.accord("down", name)
+            cluster.start()
+            check_responses(cluster.url, subjects, before)
+            restart(cluster, "executor-1", "executor", tags=[PENDING_TAG])
+            check_work_continues(cluster.url, subjects)
+
+            if version == max(COMMITS):
+                refusal = old.accord("token", "list", "--data", str(first_data))
+                assert "a newer Accord wrote it" in refusal.stderr
+        finally:
+            cluster.python = sys.executable
+            cluster.stop()
 
 
 @pytest.mark.soak

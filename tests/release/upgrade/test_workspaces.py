@@ -1,17 +1,22 @@
-"""The images, templates and paused workspaces of the previous release work after an upgrade."""
+"""The images, templates and paused workspaces of earlier releases work after an upgrade."""
 
 import e2b
 import pytest
 
-from tests.release.upgrade.previous import install_previous_release
 from tests.support.images import MARKER, MARKER_PATH, build_image, push_image, run_registry
+from tests.support.releases.installation import COMMITS, install_release
 from tests.support.requirements import require
 from tests.support.running_server import RunningServer
 from tests.system.apps.workspaces.test_e2b import BASH
 
 pytestmark = pytest.mark.timeout(600)
 
-previous = pytest.fixture(scope="module")(install_previous_release)
+
+@pytest.fixture(params=["0.2.0", "0.5.0", max(COMMITS)])
+def previous(request):
+    """The first release with workspaces, the last that stored a registry's images, and the latest."""
+    with install_release(request.param) as release:
+        yield release
 
 
 def test_images_templates_and_workspaces_survive_without_their_registry(

@@ -1,19 +1,25 @@
 """The current code keeps the promises of docs/compatibility.md to every recorded release."""
 
 import copy
+import re
 
 import pytest
 
 from accord.rpc.binary import ThriftReader
 from accord.rpc.methods import JudicatorError
-from accord.stores.versions import OLDEST_RELEASE
+from tests.support.paths import ROOT
 from tests.support.releases import RELEASES, RELEASES_DIR, find_changes, messages
+from tests.support.releases.installation import COMMITS
 from tests.support.wire import METHODS, parse
 
 REMOVED_FIELDS = (".has_test_modes", "Workspace.secret")
 """Fields of documents that were removed on purpose, because nothing read them."""
 
-each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+each_release = pytest.mark.parametrize(
+    "release",
+    [r for r in RELEASES if (r / messages.FILE_NAME).exists()],
+    ids=lambda path: path.name,
+)
 
 
 def is_of_older_revision(message: messages.Message) -> bool:
@@ -22,8 +28,12 @@ def is_of_older_revision(message: messages.Message) -> bool:
     return ThriftReader(message.data).header.name != METHODS[message.name].wire_name
 
 
-def test_the_oldest_release_that_can_be_upgraded_is_recorded():
-    assert f"{OLDEST_RELEASE}.0" in [release.name for release in RELEASES]
+def test_every_release_has_its_stores_recorded():
+    changelog = (ROOT / "CHANGELOG.md").read_text()
+    assert {*re.findall(r"^## (\d+\.\d+\.0)$", changelog, re.MULTILINE)} <= COMMITS.keys()
+    for version in COMMITS:
+        archives = {path.name for path in (RELEASES_DIR / version).iterdir()}
+        assert {"sqlite.tar.xz", "mongodb.tar.xz"} <= archives
 
 
 @each_release

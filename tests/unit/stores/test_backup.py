@@ -143,16 +143,6 @@ def test_a_backup_does_not_name_the_bucket(parts):
     assert backup.write_backup(store, blobs, io.BytesIO(), "1").records == before
 
 
-def test_backup_older_than_the_previous_version_is_refused(tmp_path):
-    header = b'{"format":5,"version":"0.5.0","created":1.0}'
-    member = tarfile.TarInfo("accord.json")
-    member.size = len(header)
-    with tarfile.open(tmp_path / "old", "w:gz") as tar:
-        tar.addfile(member, io.BytesIO(header))
-    with pytest.raises(Corrupt, match=r"one minor version at a time to 0\.6"):
-        backup.verify_backup(tmp_path / "old")
-
-
 def test_blob_deleted_during_backup_is_skipped(parts, tmp_path, monkeypatch):
     store, blobs = parts
     all_digests = list(blobs.digests())

@@ -290,6 +290,7 @@ def restore(
     """
     from accord.stores import backup as service
     from accord.stores.factory import open_restore_target
+    from accord.stores.old_formats.migration import migrate_restored_documents
 
     with ExitStack() as stack:
         source = _open_backup(file, stack)
@@ -310,6 +311,7 @@ def restore(
                 stack.enter_context(data_dir_layout(Path(settings.data)).claim())
             store, blobs, proceed = stack.enter_context(open_restore_target(settings, force=force))
             service.restore_backup(name, store, blobs, proceed, source)
+            migrate_restored_documents(store, blobs, SystemClock(), header.format)
             if settings.node.role:
                 _copy_node_records_to_etcd(settings, store)
 

@@ -41,6 +41,7 @@ from accord.ports.judicator import JudicatorStatus, ServerStatus
 from accord.programs.locate import BWRAP, ETCD, MONGOD, PROGRAMS, ensure_program
 from accord.sandbox.launch.backends import LANDLOCK
 from accord.sandbox.uids import UIDS_PER_EXECUTOR
+from accord.stores.old_formats.node_settings import migrate_node_settings
 from accord.system.clock import SystemClock, SystemIds
 from accord.system.disk import replace_file
 from accord.tls.authority import create_authority, load_authority
@@ -82,6 +83,7 @@ class LocalCluster:
         return sorted(matching, key=lambda n: (role_order.index(n.role), len(n.name), n.name))
 
     def _load_node(self, path: Path) -> LocalNode:
+        migrate_node_settings(path)
         return LocalNode(path.parent, load(path, {}, {}))
 
     def node(self, name: str) -> LocalNode:

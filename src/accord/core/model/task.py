@@ -11,7 +11,8 @@ Rule numbers such as A2 refer to docs/reference/redundancy.md.
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -82,6 +83,18 @@ class ExplicitFields(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     """Paths in the short form of the request, such as ``limits.wall``."""
     case_limits: Mapping[str, bytes] = {}
     """For each limit, a little-endian bitmap of the test cases that gave it."""
+
+
+def to_case_bitmaps(names_by_case: Iterable[Iterable[str]]) -> dict[str, bytes]:
+    """Return ``ExplicitFields.case_limits``, given the names of the limits that each test case gave."""
+    masks: defaultdict[str, int] = defaultdict(int)
+    for index, names in enumerate(names_by_case):
+        for name in names:
+            masks[name] |= 1 << index
+    return {
+        name: mask.to_bytes(mask.bit_length() // 8 + 1, "little")
+        for name, mask in sorted(masks.items())
+    }
 
 
 class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -156,6 +169,8 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The outcomes of the dependencies that are done."""
     has_dependents: bool = False
     """True if this task has dependents that have not yet been notified that it is done."""
+    is_source_deleted: bool = False
+    """True for a submission whose large source files are gone. Only releases up to 0.2 deleted them."""
     replicas: tuple[Replica, ...] = ()
 
     def replica(self, number: int) -> Replica | None:
@@ -203,8 +218,8 @@ def referenced_blobs(task: Task) -> frozenset[Digest]:
     problem = task.spec.problem
     if task.file_delete_state is not Stage.DONE:
         contents = [*input_contents(task)]
-    elif problem and problem.assignment and not problem.is_test_run:  # rejudging needs the source
-        contents = [content for _, content in contents_in(task.spec.source)]
+    elif problem and problem.assignment and not (problem.is_test_run or task.is_source_deleted):
+        contents = [content for _, content in contents_in(task.spec.source)]  # for rejudging
     else:
         contents = []
     if problem and problem.assignment and problem.autograder_metadata:

@@ -17,10 +17,10 @@ from accord.stores.mongodb.records import to_row
 from accord.stores.mongodb.schema import (
     COLLECTIONS,
     FENCE_ID,
+    MIGRATION_ID,
     RESTORE_MARKER_ID,
     SCHEMA,
     is_restore_in_progress,
-    read_schema,
 )
 from accord.stores.records import KEY_VALUES, dump_records
 from accord.system.clock import SystemIds
@@ -86,7 +86,7 @@ class RestoreMarker:
 
     The judicators do not run while it exists, so an interrupted restore never exposes partial data. The
     marker identifies its owner: a new restore takes over from an earlier one, which may still be running.
-    All methods are idempotent and may raise Unavailable; ``acquire`` also raises Corrupt.
+    All methods are idempotent and may raise Unavailable.
     """
 
     def __init__(self, client: Client, database: str = DATABASE_NAME) -> None:
@@ -102,7 +102,6 @@ class RestoreMarker:
 
         This also raises the fence, so that the leader cannot commit in the meantime.
         """
-        read_schema(self._database)  # refuses a database that is too old
         update = {"$set": self._own_marker}
         self._database.write(
             lambda: self._schema.update_one({"_id": RESTORE_MARKER_ID}, update, upsert=True)
@@ -128,7 +127,8 @@ class RestoreMarker:
             self._database.write(self._database[name].drop)
         others = {"_id": {"$not": {"$regex": f"^{s3.KEY_PREFIX}"}}}
         self._database.write(lambda: self._database[KEY_VALUES.name].delete_many(others))
-        self._database.write(lambda: self._schema.delete_one({"_id": SCHEMA}))  # recreated on open
+        versions = {"_id": {"$in": [SCHEMA, MIGRATION_ID]}}  # recreated on open
+        self._database.write(lambda: self._schema.delete_many(versions))
 
     def release(self) -> None:
         """Remove this restore's marker, once the restore is complete or if nothing was changed."""

@@ -23,10 +23,11 @@ from accord.stores.mongodb.client import Client
 from accord.stores.mongodb.counters import CounterChanges, read_stored_bytes
 from accord.stores.mongodb.database import DATABASE_NAME, Database
 from accord.stores.mongodb.fence import advance_fence, read_fence, replace_fence
+from accord.stores.mongodb.migrations import migrate_schema
 from accord.stores.mongodb.output import MongoOutputStore, ProgressBuffer
 from accord.stores.mongodb.queues import MongoQueueStore
 from accord.stores.mongodb.records import MongoRecordStore
-from accord.stores.mongodb.schema import migrate_schema
+from accord.stores.mongodb.rewriting import MongoRewriter
 from accord.stores.mongodb.search import MongoSearchStore
 from accord.stores.mongodb.server_time import ClusterClock, create_cluster_clock
 from accord.stores.mongodb.tasks import TaskWrites
@@ -43,13 +44,19 @@ _log = logs.get_logger("store")
 
 
 class MongoStore(
-    MongoSearchStore, MongoQueueStore, MongoBatchStore, MongoOutputStore, MongoBlobIndex, Store
+    MongoSearchStore,
+    MongoQueueStore,
+    MongoBatchStore,
+    MongoOutputStore,
+    MongoBlobIndex,
+    MongoRewriter,
+    Store,
 ):
     """Implements the fenced commit and inherits the rest of ``Store``. The caller closes ``client``.
 
     ``server_time`` overrides the primary's clock. The constructor raises Corrupt if an incompatible newer
     Accord wrote the database, and Unavailable if there is no primary or a restore is in progress (unless
-    the caller is ``restoring``).
+    the caller is ``restoring``). ``check_unused`` is as in ``migrate_schema``.
     """
 
     def __init__(
@@ -60,10 +67,11 @@ class MongoStore(
         server_time: Callable[[], float] | None = None,
         *,
         restoring: bool = False,
+        check_unused: Callable[[], None] = lambda: None,
     ) -> None:
         db = Database(client, database)
         db.set_transaction_timeout()
-        migrate_schema(db, restoring=restoring)
+        migrate_schema(db, restoring=restoring, check_unused=check_unused)
         self._restoring = restoring
         self._time = create_cluster_clock(db, clock, server_time)
         MongoRecordStore.__init__(self, db)

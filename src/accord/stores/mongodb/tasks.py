@@ -6,7 +6,7 @@ preserving unknown fields that another version of Accord wrote.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import msgspec
 from pymongo import ReplaceOne
@@ -31,6 +31,7 @@ from accord.stores.mongodb.database import (
     UNLIMITED_BATCH_SIZE,
     Database,
     Document,
+    DocumentCollection,
     bulk_write,
     insert_documents,
 )
@@ -120,6 +121,40 @@ def to_document(fields: Document) -> Document:
     return {name: value for name, value in fields.items() if value is not None}
 
 
+def store_tasks(
+    tasks: DocumentCollection,
+    stored: Mapping[TaskId, Document],
+    updated: Mapping[TaskId, Document],
+    added: Sequence[Document],
+    changes: CounterChanges,
+    releases: Releases,
+    session: ClientSession,
+) -> None:
+    """Replace the ``stored`` tasks that are ``updated``, delete the others, and insert the ``added`` ones.
+
+    Their effects are noted in ``changes`` and ``releases``. Raises Conflict.
+    """
+    for task_id, state in stored.items():
+        changes.subtract_task(state)
+        releases.add(state, state["add_time"], updated.get(task_id, {}).get("blobs"))
+    for fields in added:
+        changes.add_task(fields, None)
+    for task_id, fields in updated.items():
+        changes.add_task(fields, stored[task_id]["status"])
+
+    to_delete = [task_id for task_id in stored if task_id not in updated]
+    to_insert = [to_document(fields) for fields in added]
+    replacements = [to_document(fields) for fields in updated.values()]
+    if len(replacements) < MIN_TASKS_FOR_REINSERT:
+        bulk_write(tasks, [ReplaceOne({"_id": d["_id"]}, d) for d in replacements], session)
+    else:
+        to_delete += updated
+        to_insert += replacements
+    if to_delete:
+        tasks.delete_many({"_id": {"$in": to_delete}}, session=session)
+    insert_documents(tasks, to_insert, session)
+
+
 class TaskWrites:
     """The part of a commit that concerns tasks. They are encoded once, although a transaction may be
     repeated.
@@ -140,28 +175,8 @@ class TaskWrites:
             if task_id not in stored or fields["version"] != stored[task_id]["version"] + 1:
                 raise Conflict
         updated = self._carry_unknown_fields(stored, session)
-        for task_id, state in stored.items():
-            changes.subtract_task(state)
-            releases.add(state, state["add_time"], updated.get(task_id, {}).get("blobs"))
-        for fields in self._added:
-            changes.add_task(fields, None)
-        for task_id, fields in updated.items():
-            changes.add_task(fields, stored[task_id]["status"])
-
         self.deleted = [task_id for task_id in self._purged if task_id in stored]
-        to_delete = [*self.deleted]
-        to_insert = [to_document(fields) for fields in self._added]
-        replacements = [to_document(fields) for fields in updated.values()]
-        if len(replacements) < MIN_TASKS_FOR_REINSERT:
-            bulk_write(
-                self._tasks, [ReplaceOne({"_id": d["_id"]}, d) for d in replacements], session
-            )
-        else:
-            to_delete += updated
-            to_insert += replacements
-        if to_delete:
-            self._tasks.delete_many({"_id": {"$in": to_delete}}, session=session)
-        insert_documents(self._tasks, to_insert, session)
+        store_tasks(self._tasks, stored, updated, self._added, changes, releases, session)
 
     def _read_states(self, ids: list[TaskId], session: ClientSession) -> dict[TaskId, Document]:
         if not ids:

@@ -1,4 +1,4 @@
-"""The references to blobs in SQLite. Triggers maintain them; see ``migrations/0011.sql``."""
+"""The references to blobs in SQLite. Triggers maintain them; see ``schema.sql``."""
 
 from __future__ import annotations
 

@@ -22,11 +22,11 @@ from typing import Any
 import msgspec
 
 from accord.core.model.errors import AccordError, Corrupt, DiskFull, Unavailable
+from accord.core.model.serialization import FORMAT_VERSION
 from accord.core.model.user import FLOOR_DIVISOR
 from accord.ports.clock import Clock
 from accord.stores.directory import check_not_lost
 from accord.stores.paging import SearchTimeout, monotonic
-from accord.stores.versions import OLD_STORE_ADVICE, OLDEST_SQLITE_SCHEMA
 from accord.system import disk
 
 APPLICATION_ID = int.from_bytes(b"Acrd")
@@ -47,6 +47,7 @@ TASK_DOCUMENT = (
 """The SQL expression for the whole document of the task in row ``t``. A large spec is stored in the
 table ``specs``, and is appended to the rest of the document.
 """
+_SCRIPTS = resources.files("accord.stores.sqlite")
 
 
 def is_disk_full(error: Exception | None) -> bool:
@@ -137,7 +138,7 @@ def _pragmas(path: Path, *, writable: bool) -> tuple[str, ...]:
 
 
 def load_migrations() -> dict[int, Traversable]:
-    directory = resources.files("accord.stores.sqlite") / "migrations"
+    directory = _SCRIPTS / "migrations"
     scripts = {
         int(f.name[:-4]): f for f in directory.iterdir() if re.fullmatch(r"\d+\.sql", f.name)
     }
@@ -145,30 +146,71 @@ def load_migrations() -> dict[int, Traversable]:
 
 
 def migrate(db: sqlite3.Connection, clock: Clock, migrations: dict[int, Traversable]) -> None:
-    """Apply pending migrations in one transaction. Raises Corrupt if the schema is too new or too old."""
-    db.execute("BEGIN IMMEDIATE")  # lock first, to serialize processes that start together
+    """Create the schema, or apply the pending migrations, in one transaction. Hold ``lock_directory``.
+
+    The documents are rewritten afterwards, by ``stores.old_formats``. Raises Corrupt if a newer Accord
+    wrote the schema, and Unavailable if an older one still uses it.
+    """
+    current = _read_schema_version(db)
+    latest = max(migrations)
+    if current > latest:
+        raise Corrupt(
+            f"The store's schema is version {current}, but this Accord knows versions up to "
+            f"{latest}: a newer Accord wrote it. Upgrade this one, or give it another data "
+            "directory."
+        )
+    if current == latest:
+        return
+
+    with _exclusive_transaction(db):
+        if current:
+            for version in range(current + 1, latest + 1):
+                _run_script(db, migrations[version])
+        else:
+            db.execute("CREATE TABLE schema (version INTEGER PRIMARY KEY, applied REAL)")
+            _run_script(db, _SCRIPTS / "schema.sql")
+            db.execute("INSERT INTO migration VALUES (?, '', '')", (FORMAT_VERSION,))
+        db.execute("INSERT INTO schema VALUES (?, ?)", (latest, clock.now()))
+
+
+def _read_schema_version(db: sqlite3.Connection) -> int:
+    """Return 0 for a new database."""
+    if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'schema'").fetchall():
+        return 0
+    version: int = db.execute("SELECT max(version) FROM schema").fetchall()[0][0]
+    return version
+
+
+@contextmanager
+def _exclusive_transaction(db: sqlite3.Connection) -> Iterator[None]:
+    """Commit the block as one transaction. Raises Unavailable if any other connection is open.
+
+    A server of an earlier release would go on writing old documents after the migration.
+    """
+    db.execute("PRAGMA locking_mode=EXCLUSIVE")
     try:
-        db.execute("CREATE TABLE IF NOT EXISTS schema (version INTEGER PRIMARY KEY, applied REAL)")
-        current = db.execute("SELECT coalesce(max(version), 0) FROM schema").fetchone()[0]
-        latest = max(migrations)
+        db.execute("BEGIN IMMEDIATE")
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode != sqlite3.SQLITE_BUSY:
+            raise
+        raise Unavailable(
+            "An earlier version of Accord, or another program, is using the store. Stop it, so that "
+            "this version can migrate the data."
+        ) from error
 
-        if 0 < current < OLDEST_SQLITE_SCHEMA:
-            raise Corrupt(f"The store is too old, and was not changed. {OLD_STORE_ADVICE}")
-        if current > latest:
-            raise Corrupt(
-                f"The store's schema is version {current}, but this Accord knows versions up to "
-                f"{latest}: a newer Accord wrote it. Upgrade this one, or give it another data "
-                "directory."
-            )
-
-        for version in [v for v in migrations if v > current]:
-            for statement in _split_statements(migrations[version].read_text(encoding="utf-8")):
-                db.execute(statement)
-            db.execute("INSERT INTO schema VALUES (?, ?)", (version, clock.now()))
+    try:
+        yield
         db.execute("COMMIT")
     finally:
         if db.in_transaction:
             db.execute("ROLLBACK")
+        db.execute("PRAGMA locking_mode=NORMAL")
+        _read_schema_version(db)  # the lock is released only by the next read
+
+
+def _run_script(db: sqlite3.Connection, script: Traversable) -> None:
+    for statement in _split_statements(script.read_text(encoding="utf-8")):
+        db.execute(statement)
 
 
 def _split_statements(script: str) -> Iterator[str]:

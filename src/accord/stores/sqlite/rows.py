@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import itertools
 import sqlite3
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -61,6 +61,14 @@ migration.
 """
 _SPEC_KEY = encode("spec")
 _INSERT_SPEC_SQL = "INSERT INTO specs SELECT seq, user, ? FROM tasks WHERE id = ?"
+_DELETE_SPEC_SQL = (
+    "DELETE FROM specs WHERE seq = (SELECT seq FROM tasks WHERE id = ?) "
+    "RETURNING user, length(spec)"
+)
+_READ_ROWS_SQL = (
+    f"SELECT {', '.join(_COLUMNS)}, (SELECT spec FROM specs WHERE seq = tasks.seq) FROM tasks "
+    "WHERE id IN (SELECT value FROM json_each(?))"
+)
 _MAX_ROWS_PER_STATEMENT = 64
 """The most rows in one SQL statement. Statements have 1, 2, 4 … rows, so only a few need to be
 prepared and cached.
@@ -167,6 +175,44 @@ def update_tasks(db: sqlite3.Connection, rows: Sequence[TaskRow], deltas: Counte
             db.execute("UPDATE tasks SET batch = ? WHERE id = ?", (row[_BATCH_COLUMN], row[0]))
     for chunk in _power_of_two_chunks([row[: len(_MUTABLE_COLUMNS)] for row in rows]):
         db.execute(_update_sql(len(chunk)), _flatten(chunk))
+
+
+def rewrite_tasks(
+    db: sqlite3.Connection,
+    rows: Sequence[TaskRow],
+    expected: Mapping[TaskId, bytes | None],
+    deltas: CounterDeltas,
+) -> None:
+    """Store the rows of the tasks whose whole documents are as ``expected``, and count them in ``deltas``."""
+    stored = {row[0]: row for row in db.execute(_READ_ROWS_SQL, (json_array([*expected]),))}
+    added = [row for row in rows if row[0] not in stored and expected[row[0]] is None]
+    insert_tasks(db, added, deltas)
+
+    for *columns, spec in rows:
+        task_id = columns[0]
+        old = stored.get(task_id)
+        new = (*columns, spec and encode(spec))
+        if not old or old == new or old[_DOCUMENT_COLUMN] + (old[-1] or b"") != expected[task_id]:
+            continue
+
+        deltas.decrement(old[_USER_COLUMN], old[_STATUS_COLUMN], old[_BATCH_COLUMN])
+        _count_row(deltas, new, old[_STATUS_COLUMN])
+        # Naming a column updates its indexes and fires its triggers, even if its value is the same.
+        changed = {
+            c: value for c, value, was in zip(_COLUMNS, new, old, strict=False) if value != was
+        }
+        changed["document"] = new[_DOCUMENT_COLUMN]  # its trigger also counts charge_offset
+        assignments = ", ".join(f"{column} = ?" for column in changed)
+        db.execute(f"UPDATE tasks SET {assignments} WHERE id = ?", (*changed.values(), task_id))
+        if old[-1] != new[-1]:
+            _replace_spec(db, task_id, new[-1])
+
+
+def _replace_spec(db: sqlite3.Connection, task_id: TaskId, spec: bytes | None) -> None:
+    for user, size in db.execute(_DELETE_SPEC_SQL, (task_id,)).fetchall():
+        db.execute("UPDATE stored_bytes SET bytes = bytes - ? WHERE user = ?", (size, user))
+    if spec:
+        db.execute(_INSERT_SPEC_SQL, (spec, task_id))
 
 
 def _read_states(db: sqlite3.Connection, ids: Sequence[Any]) -> dict[Any, list[Any]]:

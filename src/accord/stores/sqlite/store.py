@@ -28,6 +28,7 @@ from accord.stores.common import CounterDeltas, StoreClock
 from accord.stores.directory import Ballast
 from accord.stores.paging import MAX_QUERY_SECONDS, monotonic
 from accord.stores.records import dump_records
+from accord.stores.rewriting import is_migrated
 from accord.stores.sqlite import batches, queues, rows
 from accord.stores.sqlite.blob_index import SqliteBlobIndex
 from accord.stores.sqlite.database import (
@@ -45,6 +46,7 @@ from accord.stores.sqlite.database import (
 from accord.stores.sqlite.output import SqliteOutputStore
 from accord.stores.sqlite.queues import QueueIdCache, SqliteQueueStore
 from accord.stores.sqlite.records import SqliteRecordStore, select_sql
+from accord.stores.sqlite.rewriting import SqliteRewriter
 from accord.stores.sqlite.search import SqliteSearchStore
 from accord.stores.sqlite.writer import GroupCommitWriter
 from accord.system import disk
@@ -63,7 +65,9 @@ ALL_BATCHES_SQL = "SELECT document FROM batches ORDER BY seq"
 STORED_BYTES_SQL = "SELECT user, bytes FROM stored_bytes WHERE bytes"
 
 
-class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, SqliteBlobIndex, Store):
+class SqliteStore(
+    SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, SqliteBlobIndex, SqliteRewriter, Store
+):
     """Implements the fenced commit, and inherits the rest of ``Store``.
 
     The constructor raises Corrupt if the file is not a database or has an unsupported format, and
@@ -83,16 +87,19 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         SqliteSearchStore.__init__(self, readers, self._progress)
         SqliteQueueStore.__init__(self, readers)
         self._queue_ids = QueueIdCache(self._writer, clock)
-        self._resume_time()
+        self.resume_time()
 
-    def _resume_time(self) -> None:
+    def resume_time(self) -> None:
         """Advance the store's clock to the latest timestamp of the newest unfinished tasks.
 
         If the system clock was set back, their deadlines and retries would otherwise wait until it
         has caught up.
 
-        Without unfinished tasks, the store returns to the machine's time.
+        Without unfinished tasks, the store returns to the machine's time. Call this again after a
+        migration, before which the tasks cannot be read.
         """
+        if not is_migrated(self):
+            return
         for status in OPEN_STATUSES:
             for (document,) in self._readers.fetch_all(NEWEST_TASKS_SQL, status.value):
                 task = rows.decode_task(document)

@@ -40,6 +40,8 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     count_compile_errors: bool = False
     grades_published: bool = False
     scoring_submission: Annotated[str, constraint(enum=("best", "last"))] = "best"
+    combines_subtasks: bool = True
+    """False if a contest by points counts one whole submission, as the contests of Accord 0.1 did."""
     branches: tuple[tuple[int, int], ...] = ()
     """Like ``ProblemEntry.branches``, for the versions that a change of ``version`` has moved up to."""
 
@@ -96,7 +98,13 @@ def copy_assignment(assignment: Assignment, shift_days: int, zone: str) -> Assig
         for time in (assignment.opens, assignment.closes)
     )
     copy = msgspec.structs.replace(
-        assignment, opens=opens, closes=closes, version=None, branches=(), grades_published=False
+        assignment,
+        opens=opens,
+        closes=closes,
+        version=None,
+        branches=(),
+        grades_published=False,
+        combines_subtasks=True,
     )
     check_constraints(copy)
     return copy

@@ -60,7 +60,9 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     def combines_subtasks(self) -> bool:
         """Whether the best result of each subtask counts, as at the IOI."""
         by_points = self.contest is not None and self.contest.ranking == "points"
-        return by_points and self.rules.scoring_submission == "best"
+        return (
+            by_points and self.rules.scoring_submission == "best" and self.rules.combines_subtasks
+        )
 
     @property
     def own_deadline(self) -> Deadline:

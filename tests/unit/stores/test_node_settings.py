@@ -1,0 +1,35 @@
+"""The settings files that ``accord cluster up`` of earlier releases has written."""
+
+import json
+
+import pytest
+
+from accord import config
+from accord.core.model.errors import Invalid
+from accord.stores.old_formats.node_settings import migrate_node_settings
+
+
+def load(tmp_path, **groups):
+    values = json.loads(config.dump(config.Settings()))
+    for name, settings in groups.items():
+        values[name] |= settings
+    path = tmp_path / "node.json"
+    path.write_text(json.dumps(values))
+    migrate_node_settings(path)
+    return config.load(path, {}, {})
+
+
+def test_removed_settings_of_0_1_are_dropped_if_they_have_their_defaults(tmp_path):
+    node = {"certificate_days": 90.0, "name": "executor-1"}
+    settings = load(tmp_path, node=node, executor={"name": "executor-1"}, caps={"file": 1 << 30})
+    assert settings.executor.name == "executor-1"
+
+
+def test_a_removed_setting_that_was_changed_is_refused_by_name(tmp_path):
+    with pytest.raises(Invalid, match=r"no setting node\.certificate_days"):
+        load(tmp_path, node={"certificate_days": 30.0})
+
+
+def test_a_setting_that_has_moved_keeps_its_value(tmp_path):
+    settings = load(tmp_path, judicator={"max_users_per_teacher": 7})
+    assert settings.apps["courses"] == {"max_users_per_teacher": 7}
