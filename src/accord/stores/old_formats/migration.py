@@ -80,7 +80,8 @@ def _run_steps(store: RewritableStore, steps: dict[str, _Step], clock: Clock) ->
         if is_due or progress.step != saved.step:
             if not store.replace_migration(progress, saved):
                 return False
-            saved, saved_at = progress, clock.monotonic()
+            saved = progress
+            saved_at = clock.monotonic()
     return True
 
 
@@ -102,11 +103,13 @@ def _advance(steps: dict[str, _Step], start: MigrationProgress) -> Iterator[Migr
 
 
 def _wait_for_other_judicator(store: RewritableStore, clock: Clock) -> None:
-    seen, seen_at = store.read_migration(), clock.monotonic()
+    seen = store.read_migration()
+    seen_at = clock.monotonic()
     while seen.step and clock.monotonic() < seen_at + TAKEOVER_SECONDS:
         clock.wait_event(threading.Event(), _POLL_INTERVAL_SECONDS)
         if (progress := store.read_migration()) != seen:
-            seen, seen_at = progress, clock.monotonic()
+            seen = progress
+            seen_at = clock.monotonic()
 
 
 class _Converter:
