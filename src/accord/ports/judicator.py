@@ -15,6 +15,7 @@ from typing import Protocol
 import msgspec
 
 from accord.core.lifecycle.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
+from accord.core.lifecycle.expiry import TaskExpiry
 from accord.core.lifecycle.status import DeadLetterGroups, Status, TaskPage, TaskQuery
 from accord.core.model.health import HealthProblem
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
@@ -271,6 +272,10 @@ class TaskReadCalls(Protocol):
 
         The result is empty if there are none within ``wait`` seconds (at most 60). Raises NotFound.
         """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def expiry(self, task_id: TaskId) -> TaskExpiry:
+        """Return when the server will delete the task or its outputs. Raises NotFound."""
 
 
 @remote(KERNEL_SERVICE)

@@ -501,6 +501,12 @@ struct TaskView {
   4: optional string unschedulable
 }
 
+/** When a task and its large outputs are deleted. Unset means that no date is set. */
+struct TaskExpiry {
+  1: optional double task_at
+  2: optional double outputs_at
+}
+
 /** Changes to a task since a cursor. */
 struct TaskUpdates {
   1: optional TaskView view
@@ -646,6 +652,8 @@ service Judicator {
   string explain(1: string task_id) throws (1: Fault fault)
 
   TaskUpdates follow(1: string task_id, 2: string cursor, 3: double wait) throws (1: Fault fault)
+
+  TaskExpiry expiry(1: string task_id) throws (1: Fault fault)
 
   /** Write input to a running program at `offset` (-1: append). Returns the total bytes received. */
   i64 write_input(1: string task_id, 2: i64 offset, 3: binary data, 4: bool close) throws (1: Fault fault)

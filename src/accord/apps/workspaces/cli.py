@@ -208,7 +208,7 @@ def _attach(client: WorkspaceClient, process: Process, *, has_stdin: bool) -> No
 
 @app.command()
 def pause(workspace: WorkspaceId, url: Url = None, token: Token = None) -> None:
-    """End the processes and free the memory. The files are kept for 30 days."""
+    """End the processes and free the memory. The files stay until you delete the workspace."""
     with _connect(url, token) as client:
         client.pause(workspace)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from flask import Blueprint, redirect, render_template, request, url_for
 from werkzeug.wrappers import Response
 
@@ -30,7 +32,11 @@ def index() -> str:
 def show(workspace_id: str) -> str:
     """Show a workspace."""
     workspace = services.open_session(workspace_id, is_reading=True).workspace
-    return render_template("workspace.html", workspace=workspace_out(workspace))
+    return render_template(
+        "workspace.html",
+        workspace=workspace_out(workspace),
+        deleted_at=workspace.deleted_at if math.isfinite(workspace.deleted_at) else None,
+    )
 
 
 @blueprint.post("/<workspace_id>/restore")

@@ -525,37 +525,43 @@ def all_replicas_checked(task: Task) -> bool:
     )
 
 
-def files_expire_at(task: Task, policy: Policy) -> float:
-    """Return when files expire: ``delete_delay`` after the last result or the task's end (rule T14)."""
+def outputs_expire_at(task: Task, policy: Policy) -> float:
+    """Return when outputs expire: ``delete_delay`` after the last result or the task's end (rule T14).
+
+    Returns NEVER if the task has no outputs that expire.
+    """
+    if task.assimilate_state is not Stage.DONE:
+        return NEVER
+    kept_number = None if is_in_course(task) else task.canonical
+    if not any(_has_deletable_outputs(r, kept_number) for r in task.replicas):
+        return NEVER
+
     received_times = (r.received_time or 0.0 for r in task.replicas if r.state is ReplicaState.OVER)
     last_received = max(received_times, default=0.0)
     return max(last_received, task.done_time or 0.0) + policy.delete_delay
 
 
-def mark_files_for_deletion(task: Task, now: float, policy: Policy) -> Task:
-    """Mark the expired files of an assimilated task for deletion (rules T14, Q5).
+def is_in_course(task: Task) -> bool:
+    """Return whether the task is a submission to an assignment, or a test run of one."""
+    return task.spec.problem is not None and bool(task.spec.problem.assignment)
 
-    The inputs and the canonical outputs are marked once no more results can arrive. The outputs of
-    another replica are marked as soon as its validity is known.
+
+def mark_files_for_deletion(task: Task, now: float, policy: Policy) -> Task:
+    """Mark the expired outputs of an assimilated task for deletion (rules T14, Q5).
+
+    The inputs stay, and so do the canonical outputs, except in a course. There they are marked once no
+    more results can arrive. The outputs of another replica are marked as soon as its validity is known.
     """
-    if (
-        task.assimilate_state is not Stage.DONE
-        or task.has_dependents
-        or now < files_expire_at(task, policy)
-    ):
+    if task.has_dependents or now < outputs_expire_at(task, policy):
         return task
-    if not is_settled(task, now):
-        return _mark_outputs(task, except_number=task.canonical)
-    if task.file_delete_state is Stage.INIT:
-        task = replace(task, file_delete_state=Stage.READY)
-    return _mark_outputs(task, except_number=None)
+    if is_in_course(task) and is_settled(task, now):
+        return _mark_outputs(task, except_number=None)
+    return _mark_outputs(task, except_number=task.canonical)
 
 
 def next_file_deletion_time(task: Task, now: float, policy: Policy) -> float:
     """Return when files next become due for deletion, or NEVER if time alone changes nothing (rule T14)."""
-    if task.assimilate_state is not Stage.DONE:
-        return NEVER
-    expires_at = files_expire_at(task, policy)
+    expires_at = outputs_expire_at(task, policy)
     return expires_at if now < expires_at else NEVER
 
 
@@ -582,8 +588,6 @@ def complete_file_deletion(task: Task, _now: float, _policy: Policy) -> Task:
     """Record the files that are marked for deletion as deleted (rule D1)."""
     if task.assimilate_state is not Stage.DONE:
         return task
-    if task.file_delete_state is Stage.READY:
-        task = replace(task, file_delete_state=Stage.DONE)
     if not any(r.file_delete_state is Stage.READY for r in task.replicas):
         return task
     return replace(task, replicas=tuple(_complete_output_deletion(r) for r in task.replicas))

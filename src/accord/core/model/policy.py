@@ -32,7 +32,9 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     in 20. 0 disables it.
     """
     delete_delay: float = 30 * 86400.0
-    """The files of a done task are deleted after this time."""
+    """The large outputs of a course's tasks, and of replicas whose result was not accepted, are deleted after
+    this time. Inputs and other accepted results stay.
+    """
     purge_after: float = 0.0
     """A done task is deleted with its files after this time. 0 means never. Tasks in a batch are deleted
     only with the batch.

@@ -761,8 +761,8 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     assimilate: Assimilation = Assimilation()
     """A registered handler that is notified when the task is done."""
     ttl: Ttl = None
-    """The task is deleted this many seconds after it is done. Defaults to the server's setting. Tasks in a
-    batch are deleted with the batch.
+    """The task is deleted this many seconds after it is done. By default it stays, unless the server sets
+    ``policy.purge_after``. Tasks in a batch are deleted with the batch.
     """
     check: Annotated[tuple[FormatCheck, ...], constraint(maxItems=10)] = ()
     """One or more checks of the output's format."""

@@ -143,6 +143,7 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     need_validate: bool = False
     assimilate_state: Stage = Stage.INIT
     file_delete_state: Stage = Stage.INIT
+    """DONE if the task's inputs are gone. Only releases up to 0.7 deleted them before the task."""
     transition_time: float = 0.0
     cancel_requested_at: float | None = None
     target_replicas: int = 1

@@ -363,8 +363,9 @@ def read_content(judicator: Judicator, content: Content, start: int, size: int) 
         return judicator.read_blob(content.digest, start, size)
     except NotFound as error:
         raise NotFound(
-            "This file was deleted. Files of done tasks are kept for a limited time "
-            "(policy.delete_delay). If it should still exist, run 'accord admin verify-store' on the server.",
+            "This file was deleted. The outputs of a course's tasks, and of replicas whose result was not "
+            "accepted, are kept for a limited time (policy.delete_delay). If it should still exist, run "
+            "'accord admin verify-store' on the server.",
             digest=content.digest,
         ) from error
 

@@ -16,10 +16,10 @@ import msgspec
 from accord.core.lifecycle import validator
 from accord.core.lifecycle.events import Disputed
 from accord.core.lifecycle.state_machine import create_task
-from accord.core.lifecycle.transitioner import delay_bound
+from accord.core.lifecycle.transitioner import canonical_files_deleted, delay_bound
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ExecutorName, TaskId
-from accord.core.model.replica import Stage, Validity
+from accord.core.model.replica import Validity
 from accord.core.model.result import Result
 from accord.core.model.spec import Assimilation, Comparator, Redundancy
 from accord.core.model.task import NewTask, Task
@@ -101,7 +101,7 @@ class Auditor:
             _group_results(task)
         except _ComparisonRunRequired:
             return False
-        return task.file_delete_state is Stage.INIT and not in_cooldown
+        return not canonical_files_deleted(task) and not in_cooldown
 
     def _open_round(
         self, task: Task, previous_round: Task, options: Mapping[str, str], now: float

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from accord.core.lifecycle.events import Event, Tick, Unsendable
-from accord.core.lifecycle.transitioner import task_expires_at
+from accord.core.lifecycle.transitioner import outputs_expire_at, task_expires_at
 from accord.core.model.ids import TaskId, id_prefix_at
 from accord.core.model.replica import ReplicaState
 from accord.core.model.task import Task
@@ -50,7 +50,7 @@ class TransitionDueTasks:
         self._task_updater = context.task_updater
         self._uptime = UptimeTracker(outage_gap)
         self._lease = context.settings.lease
-        self._delete_delay = context.policy.delete_delay
+        self._policy = context.policy
         self._grace_until: float | None = None
 
     def run(self, now: float) -> int:
@@ -60,8 +60,7 @@ class TransitionDueTasks:
             return 0
 
         expired = [task for task in due if task_expires_at(task) <= now]
-        cutoff = now - self._delete_delay
-        losing_files = [task for task in due if task.done_time and task.done_time <= cutoff]
+        losing_files = [task for task in due if outputs_expire_at(task, self._policy) <= now]
         announce_expiry(self._store, [*expired, *losing_files])
         if expired:
             self._task_updater.purge([task.id for task in expired])

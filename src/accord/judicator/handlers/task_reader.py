@@ -1,4 +1,4 @@
-"""The remote calls that read one task: ``get`` with a long poll, and ``follow``.
+"""The remote calls that read one task: ``get`` with a long poll, ``expiry`` and ``follow``.
 
 ``follow`` streams a task's status and output.
 """
@@ -13,6 +13,7 @@ from functools import partial
 import msgspec
 
 from accord.core.grading.redaction import has_hidden_cases, redact_hidden_cases
+from accord.core.lifecycle.expiry import TaskExpiry, find_expiry
 from accord.core.lifecycle.status import displayed_replica, is_done, status_of
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import TaskId
@@ -90,6 +91,8 @@ class TaskReader(TaskReadCalls):
         self._store = context.store
         self._blobs = context.blobs
         self._watchers = context.watchers
+        self._policy = context.policy
+        self._submissions = context.submissions
 
     def load_task(self, task_id: TaskId) -> Task:
         """Return the stored task. Raises NotFound."""
@@ -171,6 +174,13 @@ class TaskReader(TaskReadCalls):
         if is_done(task) and not list_runs(task):
             return self.build_view(task)
         return call_in_thread(partial(self.build_view, task), "view")
+
+    def expiry(self, task_id: TaskId) -> TaskExpiry:
+        task = self.load_task(task_id)
+        batch = None
+        if batch_id := task.batch or task.reduces:
+            batch, _ = self._store.batches([batch_id]).get(batch_id, (None, None))
+        return find_expiry(task, batch, self._policy, must_keep=self._submissions.must_keep(task))
 
     def follow(self, task_id: TaskId, cursor: str, wait: float) -> TaskUpdates:
         position = FollowCursor.parse(cursor)

@@ -137,23 +137,14 @@ def transition(wu: Workunit, now: float, policy: Policy) -> None:
         r["state"] == "over" and not (r["outcome"] == "success" and r["validity"] == "init")
         for r in results
     )
-    settled = all_validated and not any(
-        r["outcome"] == "no_reply" and r["deadline"] > now for r in results
-    )
     if all_validated and wu["assimilate"] == "init" and wu["canonical"] is not None:  # T13
         wu["assimilate"] = "ready"
 
     if wu["assimilate"] == "done":  # T14
         until = max([r["received"] for r in results], default=0) + policy.delete_delay
         if now >= until:
-            if settled and wu["files"] == "init":
-                wu["files"] = "ready"
-            for r in results:
-                kept = r["number"] == wu["canonical"] and not settled
-                dead = r["outcome"] in ("client_error", "validate_error", "no_reply")  # Q5
-                validated = r["outcome"] == "success" and r["validity"] != "init"
-                if r["files"] == "init" and (dead or validated) and not kept:
-                    r["files"] = "ready"
+            for r in _with_expiring_outputs(wu):
+                r["files"] = "ready"
 
     for r in results:
         if r["state"] == "unsent" and r["held"] <= now:
@@ -163,7 +154,7 @@ def transition(wu: Workunit, now: float, policy: Policy) -> None:
 
     tt = NEVER  # T15
     until = max([r["received"] for r in results], default=0) + policy.delete_delay
-    if wu["assimilate"] == "done" and now < until:
+    if wu["assimilate"] == "done" and now < until and _with_expiring_outputs(wu):
         tt = until
     if not wu["mask"] and wu["canonical"] is None:
         tt = min(tt, now + max(10 * 86400, 1.5 * wu["delay_bound"]))
@@ -175,6 +166,16 @@ def transition(wu: Workunit, now: float, policy: Policy) -> None:
     if tt < now:  # T16
         tt = now + min(max(2 * (now - tt), 60), 86400)
     wu["tt"] = tt
+
+
+def _with_expiring_outputs(wu: Workunit) -> list[dict[str, Any]]:
+    expiring = []
+    for r in wu["results"]:
+        dead = r["outcome"] in ("client_error", "validate_error", "no_reply")  # Q5
+        validated = r["outcome"] == "success" and r["validity"] != "init"
+        if r["files"] == "init" and (dead or validated) and r["number"] != wu["canonical"]:
+            expiring.append(r)
+    return expiring
 
 
 def _create(wu: Workunit, need: int, nover: int, nerr: int, now: float, policy: Policy) -> None:

@@ -211,11 +211,11 @@ def run_scenario(scenario: Scenario, crash_at: int, crash: str) -> Cluster:
 
 
 def final_states(cluster: Cluster) -> list[tuple[Status, set[Stage]]]:
-    """Return each task's status and the deletion states of its files."""
+    """Return each task's status and the deletion states of the outputs that it has not accepted."""
     return [
         (
             status_of(task),
-            {task.file_delete_state, *(r.file_delete_state for r in task.replicas if r.result)},
+            {r.file_delete_state for r in task.replicas if r.result and r.number != task.canonical},
         )
         for task in cluster.store.values()
     ]
@@ -228,5 +228,6 @@ def test_crash_at_any_write_does_not_change_the_outcome(story: Scenario, crash: 
     assert writes >= 2
     for k in range(1, writes + 1):
         cluster = run_scenario(story, k, crash)
-        expected = [(EXPECTED_STATUS[story], {Stage.DONE})]
-        assert final_states(cluster) == expected, f"interrupted {crash} {k}"
+        [(status, stages)] = final_states(cluster)
+        assert status == EXPECTED_STATUS[story], f"interrupted {crash} {k}"
+        assert stages <= {Stage.DONE}, f"interrupted {crash} {k}"

@@ -186,12 +186,12 @@ def test_t30_nothing_is_deleted_before_the_delay_is_over() -> None:
     assert after.transition_time == NOW + 90
 
 
-def test_t31_a_failed_task_keeps_nothing() -> None:
+def test_t31_a_failed_task_keeps_only_its_inputs() -> None:
     task = make_task_from_codes(
         "E E", error_mask=ErrorMask.TOO_MANY_ERRORS, assimilate_state=Stage.DONE
     )
     after = transitioned(task)
-    assert after.file_delete_state is Stage.READY
+    assert after.file_delete_state is Stage.INIT
     assert file_states(after) == ["ready", "ready"]
 
 

@@ -292,11 +292,11 @@ def test_an_idle_collector_looks_at_no_stored_blob(world: World) -> None:
 
 
 @pytest.mark.parametrize("is_promised", [False, True])
-@pytest.mark.parametrize("end", ["ttl", "batch", "purge_after", "delete_delay", "eviction"])
+@pytest.mark.parametrize("end", ["ttl", "batch", "purge_after", "eviction"])
 def test_only_a_promised_upload_outlasts_the_expiry_of_its_task(tmp_path, end, is_promised):
     world = World(tmp_path, user_storage=25_000 if end == "eviction" else 0)
-    policies = {"purge_after": Policy(purge_after=5), "delete_delay": Policy(delete_delay=5)}
-    world.policy = policies.get(end, world.policy)
+    if end == "purge_after":
+        world.policy = Policy(purge_after=5)
     world.judicator.leadership.stop()
     judicator = world.new_judicator()
     world.pass_time(2)

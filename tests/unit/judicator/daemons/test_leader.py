@@ -576,21 +576,21 @@ def test_replica_of_a_lost_executor_ends_as_no_reply(world: JudicatorHarness) ->
 # -- removal -----------------------------------------------------------------------------
 
 
-def add_expired_task(world: JudicatorHarness, purge_after: float = 0.0) -> TaskId:
-    """A task that has ended, and whose files have been deleted since."""
+def add_old_task(world: JudicatorHarness, purge_after: float = 0.0) -> TaskId:
+    """A task that has ended, longer ago than ``delete_delay``."""
     world.policy = Policy(delete_delay=10.0, purge_after=purge_after)
     world.new_judicator()
     task, machine = world.add(), world.machine()
     machine.finish(*machine.take())
     world.pass_time(40, machine)
-    assert world.judicator.get(task.id).task.file_delete_state is Stage.DONE
+    assert world.judicator.get(task.id).task.file_delete_state is Stage.INIT
     return task.id
 
 
-def test_d2_a_task_is_removed_when_its_files_are_gone_and_it_is_old_enough(
+def test_d2_a_task_is_removed_when_it_is_old_enough(
     world: JudicatorHarness,
 ) -> None:
-    old = add_expired_task(world, purge_after=100.0)
+    old = add_old_task(world, purge_after=100.0)
     waiting = world.add()
     world.pass_time(30)
     assert world.judicator.get(old)
@@ -615,7 +615,7 @@ def test_d2_purging_neither_reads_batches_nor_pauses_between_pages(world, monkey
 
 
 def test_d2_tasks_are_never_purged_by_default(world: JudicatorHarness) -> None:
-    old = add_expired_task(world)
+    old = add_old_task(world)
     world.pass_time(200)
     assert world.judicator.get(old)
 

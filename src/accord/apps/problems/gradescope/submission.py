@@ -153,6 +153,6 @@ def _read_raw_results(task_id: TaskId) -> msgspec.Raw:
     try:
         result = result_of(current_services().judicator.get(task_id, 0.0).task)
         data = read_output_file(result, RESULTS_FILE) if result else b""
-    except NotFound:  # outside a course, the files of old submissions expire
+    except NotFound:  # the submission was purged, or its files are lost
         data = b""
     return msgspec.Raw(normalize_json(data or b"{}"))

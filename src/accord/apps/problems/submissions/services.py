@@ -323,7 +323,7 @@ def start_rejudge(reference: str, user: str) -> BatchId:
 
     if expired:
         raise NotFound(
-            f"The files of {len(expired)} of the submissions have expired (policy.delete_delay), or "
+            f"The files of {len(expired)} of the submissions no longer exist, or "
             "their toolchain was removed (accord language install), so these "
             f"keep their old scores: {', '.join(expired[:10])}{' and more' if expired[10:] else ''}. Ask "
             f"for them again, or adjust the scores. All others are being rejudged in batch {batch}.",

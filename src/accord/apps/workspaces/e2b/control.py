@@ -30,7 +30,6 @@ from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import (
     DEFAULT_MEMORY_BYTES,
     DEFAULT_TIMEOUT_SECONDS,
-    PAUSED_TTL_SECONDS,
     DeadlineChange,
     Expiry,
     Setup,
@@ -193,8 +192,9 @@ def _summarize(workspace: Workspace) -> dict[str, Any]:
         **({"domain": domain} if domain else {}),
         "startedAt": format_time(workspace.created_at),
         "endAt": format_time(workspace.expires_at),
-        "expiresAt": format_time(workspace.deleted_at),
-        "pausedRetentionSeconds": int(PAUSED_TTL_SECONDS),
+        # These two say when a paused sandbox is deleted, which is never.
+        "expiresAt": None,
+        "pausedRetentionSeconds": None,
         "state": "paused" if workspace.is_paused(context.clock.now()) else "running",
         "cpuCount": workspace.setup.cpus,
         "memoryMB": workspace.setup.memory // MIB,

@@ -10,7 +10,13 @@ import msgspec
 from flask import Blueprint, redirect, render_template, request, url_for
 from werkzeug.wrappers import Response as BaseResponse
 
-from accord.core.lifecycle.batch import RETRYABLE_STATUSES, Batch, BatchStatus, BatchView
+from accord.core.lifecycle.batch import (
+    RETRYABLE_STATUSES,
+    Batch,
+    BatchStatus,
+    BatchView,
+    batch_expires_at,
+)
 from accord.core.lifecycle.status import DISPLAY_STATUSES, Status, TaskQuery
 from accord.core.model.errors import AlreadyDone, Invalid, NotFound
 from accord.core.model.ids import TaskId
@@ -92,6 +98,7 @@ def show(batch_id: str) -> str:
         "batch.html",
         batch=batch_out(view),
         duration=batch.done - batch.created if batch.done else None,
+        expires_at=batch_expires_at(batch),
         waiting=_explain_wait(view),
         axes=[_summarize_axis(axis) for axis in batch.axes],
         chart=build_throughput_chart(counters, view.now, live=not view.status.done),

@@ -68,6 +68,7 @@ def template_context(view: TaskView) -> dict[str, Any]:
             for name, found in locations.items()
         },
         "live_output": _live_output(view) if task.spec.live_input else "",
+        "expiry": services.judicator.expiry(task.id) if view.status.done else None,
         "calls": read_calls(task),
         "images": list_images(task),
         "agreement": _summarize_agreement(task),
