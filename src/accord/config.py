@@ -29,6 +29,7 @@ from accord.core.model import units
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import DEFAULT_MAX_LIMITS, Limits
+from accord.core.model.output_files import MAX_OUTPUT_FILES
 from accord.core.model.policy import Policy
 from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.scheduling.executor import toolchain_language
@@ -267,10 +268,10 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum unpacked size of a zip file, in bytes."""
     max_archive_entries: int = 20_000
     """The maximum number of files and directories in a zip file."""
-    max_output_files: int = 1_000
+    max_output_files: int = MAX_OUTPUT_FILES
     """The maximum number of output files per run of a task."""
     max_output_bytes: int = 256 << 20
-    """The maximum total size of the output files of one run, in bytes."""
+    """The maximum total size of the output files of one run, in bytes. More give ``output_limit``."""
 
     @property
     def has_network(self) -> bool:

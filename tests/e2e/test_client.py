@@ -95,6 +95,7 @@ def test_binary_input_and_output_round_trip(client):
     assert client.file(task.id, "stdout", start=len(data)) == b""
     assert client.file(task.id, task.outputs[0]["name"]) == b"kept\n"
     assert (len(task.outputs), task.outputs_dropped) == (1, ["link.txt"])
+    assert task.verdict == "output_limit"
 
 
 def test_events_report_status_and_output_and_can_be_resumed(client):

@@ -16,6 +16,7 @@ from fnmatch import fnmatch
 import msgspec
 
 from accord.core.model.errors import Invalid, SandboxError
+from accord.core.model.output_files import DroppedFile, DropReason
 from accord.core.scheduling.executor import Isolation
 from accord.ports.sandbox import (
     Command,
@@ -147,7 +148,7 @@ class ScriptedSandbox:
 
     def collect(
         self, globs: Sequence[str], max_files: int, max_bytes: int
-    ) -> Iterator[OutputFile | str]:
+    ) -> Iterator[OutputFile | DroppedFile]:
         """Yield the matching files; those over the limits by name only."""
         files, size = 0, 0
         for path, data in sorted(self.files.items()):
@@ -155,7 +156,8 @@ class ScriptedSandbox:
                 continue
             files, size = files + 1, size + len(data)
             if files > max_files or size > max_bytes:
-                yield path
+                reason = DropReason.COUNT if files > max_files else DropReason.SIZE
+                yield DroppedFile(path=path, reason=reason)
             else:
                 yield OutputFile(path=path, size=len(data), chunks=iter([data]))
 

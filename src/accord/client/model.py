@@ -381,7 +381,7 @@ class Task(StepUsage):
     outputs: Sequence[File] = ()
     """The output files that were collected."""
     outputs_dropped: Sequence[str] = ()
-    """Output files that were not collected, because they exceeded a limit or were not regular files."""
+    """The first 100 output files that were not kept, because of a limit or because they were links."""
     stdout_truncated: bool = False
     stderr_truncated: bool = False
     compile_stdout_truncated: bool = False
@@ -543,7 +543,7 @@ class Batch(ApiModel):
     reduce: Mapping[str, Any] | None = None
     """The task to run on the results once all tasks are done."""
     omitted: int = 0
-    """The number of results and files that did not fit in the reduce task's input."""
+    """The number of results and files that the reduce task did not get, if it ran under 0.7 or earlier."""
     cancel_requested_at: Nullable[Timestamp] = ""
     links: Mapping[str, str] = dataclasses.field(default_factory=dict, repr=False)
     """The URL paths of related resources."""

@@ -59,6 +59,8 @@ class BatchResult(_TaskOutcome):
     """Why the output cannot be read: missing or damaged."""
     files: Mapping[str, StoredFile]
     """The output files, by path."""
+    files_dropped: Sequence[str]
+    """The first paths that match ``outputs``, but are not in ``files``."""
 
 
 class TaskSummary(_TaskOutcome):

@@ -14,6 +14,7 @@ from typing import Protocol
 import msgspec
 
 from accord.core.model.limits import MAX_IN_MEMORY_DISK_BYTES, Limits
+from accord.core.model.output_files import DroppedFile
 from accord.core.scheduling.executor import Isolation
 
 OutputSink = Callable[[bytes], None]
@@ -226,11 +227,11 @@ class Sandbox(Protocol):
 
     def collect(
         self, globs: Sequence[str], max_files: int, max_bytes: int
-    ) -> Iterator[OutputFile | str]:
+    ) -> Iterator[OutputFile | DroppedFile]:
         """Yield the regular files that match, sorted by path.
 
-        A string is the path of a match that was skipped: not a regular file, or over the caps. Bytes
-        of a path that are not UTF-8 are written as %XX.
+        Every other match is yielded as a ``DroppedFile``, and so is a directory that could not be searched
+        but may have matches. Bytes of a path that are not UTF-8 are written as %XX.
         """
 
     def save(self, max_files: int, max_bytes: int) -> Iterator[bytes]:

@@ -20,8 +20,9 @@ import msgspec
 
 from accord.config import SandboxSettings
 from accord.core.model.errors import Invalid, SandboxError
-from accord.core.model.globs import compile_globs
+from accord.core.model.globs import can_match_below, compile_globs
 from accord.core.model.limits import MAX_IN_MEMORY_DISK_BYTES
+from accord.core.model.output_files import DroppedFile, DropReason
 from accord.ports.clock import Clock
 from accord.ports.sandbox import (
     Command,
@@ -284,16 +285,24 @@ class LinuxSandbox:
 
     def collect(
         self, globs: Sequence[str], max_files: int, max_bytes: int
-    ) -> Iterator[OutputFile | str]:
-        files = self._list_matching_files(globs)
+    ) -> Iterator[OutputFile | DroppedFile]:
+        files, is_complete = self._list_matching_files(globs)
+        if not is_complete:
+            yield DroppedFile(path="…", reason=DropReason.UNLISTED)
+
         paths = {path for path, _ in files}
         for path, size in files:
             name = _escape_undecodable(path)
-            fits = max_files > 0 and size <= max_bytes and (name == path or name not in paths)
+            is_usable = size >= 0 and (name == path or name not in paths)
             paths.add(name)
-            fd = self._open_regular_file(path, size) if size >= 0 and fits else None
+            if is_usable and (max_files <= 0 or size > max_bytes):
+                reason = DropReason.COUNT if max_files <= 0 else DropReason.SIZE
+                yield DroppedFile(path=name, reason=reason)
+                continue
+
+            fd = self._open_regular_file(path, size) if is_usable else None
             if fd is None:
-                yield name
+                yield DroppedFile(path=name, reason=DropReason.UNREADABLE)
                 continue
             max_files -= 1
             max_bytes -= size
@@ -302,8 +311,10 @@ class LinuxSandbox:
             finally:
                 os.close(fd)
 
-    def _list_matching_files(self, globs: Sequence[str]) -> list[tuple[str, int]]:
+    def _list_matching_files(self, globs: Sequence[str]) -> tuple[list[tuple[str, int]], bool]:
+        """Return the path and size of each match, and whether there can be no others."""
         entries: list[tuple[str, int, int]] = []
+        is_complete = False
         matches = compile_globs(globs)
         remaining_bytes = min(MAX_LISTING_BYTES, _MAX_GLOB_COST // (sum(map(len, globs)) + 1))
 
@@ -315,6 +326,7 @@ class LinuxSandbox:
                 frame = self._started.connection.recv()
                 frame.close()
                 if frame.verb == b"end":
+                    is_complete = not (frame.fields and can_match_below(globs, _parse_depth(frame)))
                     break
                 entries.append(_parse_file_entry(frame))
                 remaining_bytes -= len(frame.fields[0])
@@ -326,7 +338,7 @@ class LinuxSandbox:
             self._begin_use()  # matching can be slow; stop early if the task was canceled
             if matches(path) and not stat.S_ISDIR(mode):
                 matching.append((path, size))
-        return sorted(matching)
+        return sorted(matching), is_complete
 
     def _open_regular_file(self, path: str, size: int) -> int | None:
         """Return a descriptor of the file, or None unless it is still a regular file of that size."""
@@ -449,6 +461,14 @@ def _escape_undecodable(path: str) -> str:
 def _response_text(response: SandboxFrame) -> str:
     """Return the init's message, truncated because untrusted code may have influenced it."""
     return b" ".join(response.fields)[:1000].decode("utf-8", "replace")
+
+
+def _parse_depth(frame: SandboxFrame) -> int:
+    """Return the depth of the highest directory that a listing has not finished. Raises ConnectionBroken."""
+    depth = frame.fields[0]
+    if not (depth.isdigit() and len(depth) < 10):
+        raise ConnectionBroken("the end of the file list is malformed")
+    return int(depth)
 
 
 def _parse_file_entry(frame: SandboxFrame) -> tuple[str, int, int]:

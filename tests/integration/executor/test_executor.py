@@ -217,6 +217,7 @@ def test_input_data_and_output_files_pass_through_the_sandbox(cluster):
     _, result = run_task(cluster, spec)
     assert list(result.output_files) == ["out/count"]
     assert result.dropped_output_files == ("out/link",)
+    assert result.verdict is Verdict.OUTPUT_LIMIT
     output_file = result.output_files["out/count"]
     assert cluster.judicator.read_blob(output_file.digest, 0, 10) == b"3\n"
 

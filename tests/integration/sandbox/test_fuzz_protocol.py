@@ -249,7 +249,7 @@ def test_extra_pipe_is_not_mistaken_for_the_requested_file(tmp_path):
 
     thread = threading.Thread(target=lie)
     thread.start()
-    assert list(liar.sandbox.collect(["*"], 10, 1000)) == ["a"]
+    assert [item.path for item in liar.sandbox.collect(["*"], 10, 1000)] == ["a"]
     thread.join(HANG_TIMEOUT_SECONDS)
     liar.close()
     for fd in (file, reading, writing):

@@ -593,7 +593,7 @@ def test_collection_stops_once_the_sandbox_is_killed(cancelled, liar):
         with pytest.raises(SandboxError, match="closed"):
             list(liar.sandbox.collect(["*"], 0, 0))
     else:
-        assert list(liar.sandbox.collect(["*"], 0, 0)) == ["a"]
+        assert [item.path for item in liar.sandbox.collect(["*"], 0, 0)] == ["a"]
     thread.join()
 
 
@@ -614,7 +614,7 @@ def test_only_regular_files_of_the_reported_size_are_collected(liar):
             thread = threading.Thread(target=lie)
             thread.start()
             before = open_descriptors()
-            assert list(liar.sandbox.collect(["*"], 10, 1000)) == ["a"]
+            assert [item.path for item in liar.sandbox.collect(["*"], 10, 1000)] == ["a"]
             thread.join()
             assert open_descriptors() <= before
     os.close(reading)

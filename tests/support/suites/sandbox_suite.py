@@ -19,6 +19,7 @@ import msgspec
 
 from accord.core.model.errors import AccordError, Invalid, SandboxError
 from accord.core.model.limits import MIB, Limits
+from accord.core.model.output_files import DroppedFile, DropReason
 from accord.core.model.result import ExceptionInfo
 from accord.core.scheduling.executor import Isolation
 from accord.executor.toolchains import DEFAULT_PATH
@@ -1133,7 +1134,7 @@ def contents(
             collected[output_file.path] = b"".join(output_file.chunks)
             assert len(collected[output_file.path]) == output_file.size
         else:
-            collected["passed over: " + output_file] = b""
+            collected["passed over: " + output_file.path] = b""
     return collected
 
 
@@ -1303,6 +1304,21 @@ def collect_enforces_its_limits(provider: SandboxProvider) -> None:
             "passed over: 3": b"",
             "passed over: 4": b"",
         }
+
+
+@promise
+def collect_says_why_it_drops_a_file(provider: SandboxProvider) -> None:
+    def list_reasons(glob: str, max_files: int = 9, max_bytes: int = MIB) -> list[DropReason]:
+        items = sandbox.collect([glob], max_files, max_bytes)
+        return [item.reason for item in items if isinstance(item, DroppedFile)]
+
+    with open_sandbox(provider) as sandbox:
+        bash(sandbox, "echo 1 > file; ln -s file link; mkdir -p $(printf 'd/%.0s' $(seq 140))")
+        assert list_reasons("file") == []
+        assert list_reasons("file", max_files=0) == [DropReason.COUNT]
+        assert list_reasons("file", max_bytes=1) == [DropReason.SIZE]
+        assert list_reasons("link") == [DropReason.UNREADABLE]
+        assert list_reasons("**/file") == [DropReason.UNLISTED]
 
 
 @promise

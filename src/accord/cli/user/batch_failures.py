@@ -54,7 +54,8 @@ def _find_message(client: Client, task: Task) -> str:
         return next((r.message for r in reversed(task.replicas) if r.message), task.reason or "")
     if task.verdict == "compile_error":
         return find_compile_error(_split_lines(task.compile_stderr or task.compile_stdout or ""))
-    if task.verdict in ("wrong_answer", "format_error"):
+    has_lost_files = task.verdict == "output_limit" and not task.limit
+    if task.verdict in ("wrong_answer", "format_error") or has_lost_files:
         return feedback
     stderr = task.stderr or ""
     if task.raw.get("stderr_truncated"):  # the response has only the start of stderr

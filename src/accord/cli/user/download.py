@@ -19,6 +19,7 @@ from accord.cli.connection import connect, find_task_or_batch
 from accord.cli.errors import EXIT_USAGE, CliError, print_error
 from accord.cli.options import TaskOrBatchId, Token, Url
 from accord.client import Batch, Client, Task
+from accord.core.model.units import pluralize
 
 _OUTPUT_FILES_HINT = "Name them when you submit: --output-files '*.csv'."
 
@@ -66,17 +67,21 @@ def get(
         if isinstance(target, Batch):
             _save_batch_files(client, target, directory, force=force)
             return
+        for path in _save_output_files(client, target, directory, force=force):
+            print(path)
+        _check_nothing_dropped([target.id] if target.outputs_dropped else [])
         if not target.outputs:
             raise CliError(
                 f"Task {target.id} ({target.display_status}) has no output files. {_OUTPUT_FILES_HINT}"
             )
-        for path in _save_output_files(client, target, directory, force=force):
-            print(path)
 
 
 def _save_batch_files(client: Client, batch: Batch, output: Path, *, force: bool) -> None:
     has_files = False
+    incomplete_ids = []
     for result in client.batch_results(batch.id):
+        if result["files_dropped"]:
+            incomplete_ids.append(result["id"])
         if result["files"]:
             has_files = True
             directory = output / _check_name(result["index"])
@@ -84,16 +89,31 @@ def _save_batch_files(client: Client, batch: Batch, output: Path, *, force: bool
                 client, result["id"], result["files"], directory, force=force
             ):
                 print(path)
+
     if batch.reduce_task:
-        for path in _save_output_files(client, client.get(batch.reduce_task), output, force=force):
+        reduce_task = client.get(batch.reduce_task)
+        if reduce_task.outputs_dropped:
+            incomplete_ids.append(reduce_task.id)
+        for path in _save_output_files(client, reduce_task, output, force=force):
             has_files = True
             print(path)
+
+    _check_nothing_dropped(incomplete_ids)
     if not has_files:
         raise CliError(
             f"No task of batch {batch.id} ({batch.status}) has output files. {_OUTPUT_FILES_HINT}"
         )
     if not batch.done:
         print_error(f"batch {batch.id} is {batch.status}, so more files may come")
+
+
+def _check_nothing_dropped(incomplete_ids: Sequence[str]) -> None:
+    """Raise CliError if there are tasks of which the server lacks output files."""
+    if incomplete_ids:
+        raise CliError(
+            f"The download is incomplete, because the server could not keep all files of "
+            f"{pluralize(len(incomplete_ids), 'task')}. To see why: accord show {incomplete_ids[0]}"
+        )
 
 
 def check_download_options(patterns: object, output_dir: Path | None, *, force: bool) -> None:

@@ -603,7 +603,8 @@ def describe_verdict(task: Task) -> str:
 
 def _describe_end(task: Task) -> str:
     verdict = task.verdict or ""
-    if verdict.endswith("_limit"):
+    # Without a limit of the step, the output files have exceeded one, and the feedback says which.
+    if verdict.endswith("_limit") and (task.limit or task.feedback is None):
         return _describe_exceeded_limit(task)
     if task.signal is not None:
         return f"the program was killed by {_signal_name(task.signal)}"

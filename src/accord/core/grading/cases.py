@@ -95,6 +95,11 @@ def find_identical_cases(spec: Spec) -> list[list[int]]:
         getattr(p, "protocol", "") == "testlib" for p in (spec.expected, spec.interactor)
     )
 
+    # Each test case has a directory of output files, which only its own run fills.
+    checked_file = spec.expected.file if spec.expected else ""
+    if any(pattern != checked_file for pattern in spec.outputs):
+        return [[index] for index in range(len(spec.cases))]
+
     by_key: dict[object, list[int]] = {}
     identical = []
     for index, case in enumerate(spec.cases):

@@ -123,6 +123,15 @@ def owner_of_content(new_task: NewTask, path: str) -> UserName:
     return new_task.user
 
 
+def check_retryable(task: Task) -> None:
+    """Raise Invalid for a reduce task that got no results, because a retry would run without them."""
+    if task.reduces is not None and task.spec.data is None:
+        raise Invalid(
+            f"This reduce task could not be given the results of batch {task.reduces}, so a retry would "
+            "have none. Remove the cause that its explanation names, and submit the batch again."
+        )
+
+
 def is_same_submission(new_task: NewTask, stored: Task) -> bool:
     """Return whether a request repeats the one that made ``stored``."""
     derived = ("spec", "explicit", "courses")

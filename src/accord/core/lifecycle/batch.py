@@ -128,7 +128,9 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     reduce_round: int = 0
     """The number of reduce tasks submitted so far. Each retry adds one."""
     omitted: int = 0
-    """The number of result files and lines that did not fit into the reduce task's data."""
+    """The number of result files and lines that did not fit into the reduce task's data. Only releases up
+    to 0.7 ran such a task.
+    """
     done: float | None = None
     has_dependents: bool = False
     """True if dependent tasks have yet to be notified that the batch has ended."""

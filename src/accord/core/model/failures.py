@@ -17,6 +17,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 import msgspec
 
 from accord.core.model.masking import mask_secrets
+from accord.core.model.output_files import explain_lost_files
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Outcome, Replica, ReplicaState
 from accord.core.model.result import (
@@ -111,7 +112,11 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
     *_failure_kinds(
         FailureSource.LIMIT,
         Verdict.OUTPUT_LIMIT,
-        ("output", "output_limit", "The program printed too much."),
+        (
+            "output",
+            "output_limit",
+            "The program printed too much, or an output file could not be kept.",
+        ),
     ),
     *_failure_kinds(
         FailureSource.LIMIT,
@@ -344,6 +349,8 @@ def classify_result(result: Result, *, network: bool) -> FailureKind | None:
         return next(kind for kind in FAILURE_KINDS if kind.failure_class is verdict)
     if verdict is Verdict.COMPILE_ERROR:
         return _find_kind(FailureSource.EXIT_CODE, "compile")
+    if explain_lost_files(result):
+        return _find_kind(FailureSource.LIMIT, "output")
 
     step = result.execute or result.compile or StepResult()
     if step.limit is not None and (failure := _find_kind(FailureSource.LIMIT, step.limit)):
@@ -612,6 +619,9 @@ def _count_failures_for_rule(task: Task, name: str) -> int:
 
 
 def describe_failure(failure: FailureKind, result: Result) -> str:
+    if explanation := explain_lost_files(result):
+        return explanation
+
     step = result.execute or result.compile
     if step is not None and step.exception is not None:
         return f"{step.exception.type}: {step.exception.message}"[:500].rstrip(": ")

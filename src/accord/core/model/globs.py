@@ -30,11 +30,24 @@ def compile_globs(globs: Sequence[str]) -> GlobMatcher:
     return lambda path: any(pattern.match(f"{path}/") for pattern in patterns)
 
 
+def can_match_below(globs: Sequence[str], depth: int) -> bool:
+    """Return whether a glob can match a file in or below a directory at ``depth``. The root has depth 0.
+
+    >>> can_match_below(["*.txt"], 0), can_match_below(["*.txt"], 1), can_match_below(["out/**"], 5)
+    (True, False, True)
+    """
+    return any("**" in parts or len(parts) > depth for parts in map(_split_glob, globs))
+
+
+def _split_glob(glob: str) -> list[str]:
+    return [part for part in glob.split("/") if part not in ("", ".")]
+
+
 _NEVER_MATCHES = "(?!)"
 
 
 def _glob_regex(glob: str) -> str:
-    parts = [part for part in glob.split("/") if part not in ("", ".")]
+    parts = _split_glob(glob)
     return _sequence_regex(parts, "**", _component_regex, gap="(?:(?>[^/]*/))*?", end=r"\Z")
 
 

@@ -333,7 +333,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     output_files: Mapping[str, Content] = {}
     """Output files by path. Paths are relative and never contain ``..``."""
     dropped_output_files: tuple[str, ...] = ()
-    """Paths that matched ``outputs`` but were over the caps or not regular files."""
+    """The first paths that matched ``outputs``, but could not be kept. ``output_files.py`` has the rules."""
     feedback: Feedback | None = None
     """The reason for wrong_answer or format_error. With test cases, it describes the first failure."""
     encoded_cases: EncodedCases | None = None

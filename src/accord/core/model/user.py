@@ -130,7 +130,9 @@ MAX_EVICTABLE_IDS = 1000
 """The most tasks and batches that one call marks as evictable."""
 QUOTA_WARNING_RATIO = 0.8
 QUOTA_HOLD_RATIO = 1.25
-"""Results may exceed the quota by a quarter. Beyond that, the user's tasks are not sent to executors."""
+"""Streams and graded results may exceed the quota by a quarter. Beyond that, the user's tasks are not sent
+to executors.
+"""
 _PURGE_HINT = "Delete done tasks that you no longer need: accord delete --done"
 
 

@@ -309,7 +309,7 @@ def export_files(sandbox: Sandbox, directory: Path, max_files: int, max_bytes: i
     total = 0
     for item in sandbox.collect(("**",), max_files, max_bytes):
         if not isinstance(item, OutputFile):
-            raise OSError(errno.EINVAL, "Not a regular file, or over the limits", item)
+            raise OSError(errno.EINVAL, "Not a regular file, or over the limits", item.path)
         target = directory / item.path
         target.parent.mkdir(parents=True, exist_ok=True)
         with target.open("wb") as file:

@@ -10,6 +10,7 @@ import msgspec
 
 from accord.core.model import serialization
 from accord.core.model.failures import exponential_delay
+from accord.core.model.result import Result
 from accord.executor.job import UNFOLLOWED_INTERVAL_SECONDS, Job
 from accord.executor.jobs.state import JobState
 from accord.executor.link import ByteLimit
@@ -30,6 +31,8 @@ MAX_CONTENT_BYTES_PER_REPORT = 2 << 20
 
 The item that crosses it is still included, so it is far below the maximum size of an RPC message.
 """
+_BYTES_PER_OUTPUT_FILE = 1 << 10
+"""What each output file counts besides its size, because an RPC message also has a limit on its elements."""
 MIN_OUTPUT_INTERVAL_SECONDS = 0.1
 """Limits how often a run's live output is sent, because that costs a store write."""
 UPLOAD_TTL_SECONDS = 1200.0
@@ -95,7 +98,7 @@ class Outbox:
         return ReportContent(
             finished=self._take(
                 itertools.islice(results, MAX_FINISHED_PER_REPORT),
-                lambda finished: len(serialization.encode(finished)),
+                _weigh_completion,
             ),
             progress=tuple(phases),
             output=self._take(chunks, lambda chunk: len(chunk.data)),
@@ -173,6 +176,11 @@ class Outbox:
                     MIN_OUTPUT_INTERVAL_SECONDS if job.is_followed else UNFOLLOWED_INTERVAL_SECONDS
                 )
                 job.next_output_at = now + interval
+
+
+def _weigh_completion(finished: FinishedReplica) -> int:
+    file_count = len(finished.end.output_files) if isinstance(finished.end, Result) else 0
+    return len(serialization.encode(finished)) + file_count * _BYTES_PER_OUTPUT_FILE
 
 
 def _may_send_result(job: Job, now: float) -> bool:

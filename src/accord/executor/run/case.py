@@ -156,7 +156,11 @@ def judge(
             step, verdict = execute(spec.execute, stdin=stdin)
         check = checks.check_exit_code(step, verdict, exit_code)
 
-    files, dropped = runner.collect(outputs)
+    files = runner.collect(outputs)
+    if check.verdict is Verdict.OK and files.feedback is not None:
+        # The checks are skipped, because they would see only some of the files.
+        check = CheckResult(Verdict.OUTPUT_LIMIT, files.feedback)
+
     requested = checks.plan_checks(spec, points)
     if (
         check.verdict is Verdict.OK
@@ -164,7 +168,7 @@ def judge(
         and not is_comparison_number(run.assignment.number)
     ):
         outputs.enter_phase(Phase.CHECKING)
-        output = _output_to_check(spec, outputs, files, interactor_output)
+        output = _output_to_check(spec, outputs, files.contents, interactor_output)
         try:
             check = checker.check(requested, output) or check
         except (Invalid, SandboxError) as error:
@@ -173,14 +177,7 @@ def judge(
             message = f"The output of test case {hidden_index + 1} could not be checked."
             raise type(error)(message) from error  # the checker's message may leak hidden data
 
-    result = Result(
-        verdict=check.verdict,
-        feedback=check.feedback,
-        execute=step,
-        output_files=files,
-        dropped_output_files=dropped,
-    )
-    return result, check
+    return files.attach(Result(verdict=check.verdict, feedback=check.feedback, execute=step)), check
 
 
 def _run_function_test(

@@ -34,11 +34,11 @@ from accord.core.grading.function_tests import SKIPPED_SHARE, has_function_tests
 from accord.core.grading.groups import AggregatorCall, Scorer, share_of
 from accord.core.grading.redaction import shows_only_score
 from accord.core.model import serialization
+from accord.core.model.output_files import KeptFiles, mark_incomplete
 from accord.core.model.replica import Phase
 from accord.core.model.result import (
     SCORE_RANGE_CHECK,
     CaseResult,
-    Content,
     Failure,
     Feedback,
     Result,
@@ -61,7 +61,7 @@ from accord.executor.run.context import NO_CASE_CUTOFF, CaseChunk, Run, StopReas
 from accord.executor.run.failures import RunFailed, failure_from, internal_failure
 from accord.executor.run.machine_faults import confirm_verdict
 from accord.executor.run.outputs import COMPILE_PREFIX, STREAM_NAMES, Outputs
-from accord.executor.run.program_runner import MAX_OUTPUT_NAME_BYTES, ProgramRunner
+from accord.executor.run.program_runner import ProgramRunner
 from accord.executor.spool import read_file_chunks
 
 _MAX_STREAM_BYTES = 1 << 30
@@ -368,7 +368,6 @@ class CaseMerger:
     """Combines finished test cases into the task's streams, files and result. Adding is thread-safe."""
 
     def __init__(self, run: Run, plan: CasePlan, outputs: Outputs) -> None:
-        self._settings = run.context.settings
         self._kept_samples = plan.first_confidential if shows_only_score(run.assignment.task) else 0
         self._plan = plan
         self._outputs = outputs
@@ -398,8 +397,8 @@ class CaseMerger:
 
         self._results: list[CaseResult] = []
         self._steps: list[StepResult] = []
-        self._output_files: dict[str, Content] = {}
-        self._dropped_paths: list[str] = []
+        settings = run.context.settings
+        self._output_files = KeptFiles(settings.max_output_files, settings.max_output_bytes)
 
         self._wall_seconds = 0.0
         self._timeout_count = 0
@@ -450,6 +449,7 @@ class CaseMerger:
             if outcome.index != index:
                 self._discard_files(outcome)
                 outcome = replace(_without_outputs(outcome), index=index)
+            outcome = self._merge_output_files(outcome)
             check = CheckResult(outcome.result.verdict, None, outcome.share, outcome.points)
             self._merge(outcome, share_of(self._plan.spec.cases[index], check))
             self.merged_end = index + 1
@@ -504,10 +504,9 @@ class CaseMerger:
         if len(results) > MAX_INLINE_CASES:
             file = self._outputs.save_file("cases", [encode_case_results(results)])
             result = spill_case_results(result, results, file, self._kept_samples)
+        result = self._output_files.attach(result)
         return replace(
             result,
-            output_files=self._output_files,
-            dropped_output_files=tuple(self._dropped_paths),
             feedback=self._aggregator_feedback or result.feedback,
             points=points if tests else None,
             group_points=self._scorer.group_points,
@@ -525,7 +524,6 @@ class CaseMerger:
                 for chunk in _read_stream(stream):
                     merged.append(chunk)
             ranges[name] = start, merged.size
-        self._merge_output_files(outcome)
 
         case = make_case_result(outcome.result, share, **ranges, runs=outcome.runs)
         follows_skip = outcome.index != len(self._results)
@@ -539,41 +537,29 @@ class CaseMerger:
         self._score_warning = self._score_warning or outcome.score_warning
         self._discard_files(outcome)
 
-    def _merge_output_files(self, outcome: CaseOutcome) -> None:
-        """Add a test case's output files under its own directory, within the limits for the whole task."""
-        result = outcome.result
+    def _merge_output_files(self, outcome: CaseOutcome) -> CaseOutcome:
+        """Add a test case's output files under its own directory, within the limits for the whole task.
+
+        Returns the outcome, which has failed if one of its files did not fit.
+        """
         files = self._output_files
-        dropped = self._dropped_paths
-        entries = (
-            *result.output_files.items(),
-            *((path, None) for path in result.dropped_output_files),
-        )
-        if not entries:
-            return
+        directory = outcome.index + 1
+        for path in outcome.result.dropped_output_files:
+            files.list_as_dropped(f"{directory}/{path}")
 
-        name_bytes_left = MAX_OUTPUT_NAME_BYTES - sum(
-            len(path.encode(errors="replace")) for path in (*files, *dropped)
-        )
-        size = sum(content.size for content in files.values())
-
-        for case_path, content in entries:
-            path = f"{outcome.index + 1}/{case_path}"
-            name_bytes_left -= len(path.encode(errors="replace"))
-            if name_bytes_left < 0:
-                return
-
-            if (
-                content is None
-                or len(files) >= self._settings.max_output_files
-                or size + content.size > self._settings.max_output_bytes
-            ):
-                dropped.append(path)
+        is_whole = True
+        for case_path, content in outcome.result.output_files.items():
+            path = f"{directory}/{case_path}"
+            if not files.admit(path, content.size):
+                is_whole = False
                 continue
-
-            files[path] = content
-            size += content.size
+            files.contents[path] = content
             if (file := outcome.file_paths.get(content.digest)) is not None:
                 self._outputs.blob_paths.setdefault(content.digest, Path(file))
+
+        if is_whole or outcome.result.verdict is not Verdict.OK:
+            return outcome
+        return replace(outcome, result=mark_incomplete(outcome.result, files.feedback), points=None)
 
     def _discard_files(self, outcome: CaseOutcome) -> None:
         for stream in outcome.streams:

@@ -118,7 +118,7 @@ def _collect_feedback_files(runner: ProgramRunner) -> dict[str, bytes]:
     for item in runner.list_output_files(_MAX_FEEDBACK_FILES, MAX_FEEDBACK_DIR_BYTES):
         if isinstance(item, OutputFile):
             files[item.path] = b"".join(item.chunks)
-        elif item == NEXT_PASS_INPUT_PATH:
+        elif item.path == NEXT_PASS_INPUT_PATH:
             # Without the next input the program would not run again, and would be accepted too early.
             raise Invalid(
                 f"The files in {FEEDBACK_DIR} are larger than {MAX_FEEDBACK_DIR_BYTES >> 20} MiB "

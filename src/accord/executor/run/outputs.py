@@ -13,6 +13,7 @@ from accord.core.model.ids import Digest
 from accord.core.model.replica import Phase
 from accord.core.model.result import EMPTY_CONTENT, Content, StepResult
 from accord.executor.cache.disk import read_fd_chunks
+from accord.executor.link import run_concurrently
 from accord.executor.run.context import Run
 from accord.executor.spool import OutputCapture
 from accord.system import disk
@@ -20,6 +21,8 @@ from accord.system import disk
 STREAM_NAMES = ("stdout", "stderr")
 COMPILE_PREFIX = "compile_"
 """The prefix of the names of the compile step's streams."""
+_SYNC_THREADS = 16
+"""Concurrent calls of fsync share the flushes of the disk."""
 
 ContentReader = Callable[[Content], Iterator[bytes]]
 
@@ -72,6 +75,17 @@ class Outputs:
 
     def save_file(self, name: str, chunks: Iterable[bytes]) -> Content:
         """Write and fsync a file, and return its digest and size. Raises OSError."""
+        content = self.write_file(name, chunks)
+        self.sync_files([content])
+        return content
+
+    def sync_files(self, contents: Iterable[Content]) -> None:
+        """Make files from ``write_file`` durable. Raises OSError."""
+        paths = {self.blob_paths[content.digest] for content in contents if content.inline is None}
+        run_concurrently(_sync_file, paths, _SYNC_THREADS)
+
+    def write_file(self, name: str, chunks: Iterable[bytes]) -> Content:
+        """Write a file, and return its digest and size. ``sync_files`` makes it durable. Raises OSError."""
         self._run.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         path = self._run.directory / (self._prefix + name)
         digest = hashlib.sha256()
@@ -81,8 +95,6 @@ class Outputs:
                 file.write(chunk)
                 digest.update(chunk)
                 size += len(chunk)
-            file.flush()
-            os.fsync(file.fileno())
         if not size:
             return EMPTY_CONTENT
         content = Content(digest=Digest(digest.hexdigest()), size=size)
@@ -106,6 +118,11 @@ class Outputs:
             path.unlink(missing_ok=True)
         self.streams.clear()
         self.blob_paths.clear()
+
+
+def _sync_file(path: Path) -> None:
+    with path.open("rb", buffering=0) as file:
+        os.fsync(file.fileno())
 
 
 def _ignore_output() -> None:

@@ -14,6 +14,7 @@ from accord.core.grading.exposure import exposure_of
 from accord.core.lifecycle.admission import active_preset
 from accord.core.model.errors import Invalid, SandboxError, ToolchainBroken
 from accord.core.model.languages import HELPER_DIR, PRESETS
+from accord.core.model.output_files import DroppedFile, KeptFiles
 from accord.core.model.replica import Phase, is_comparison_number
 from accord.core.model.result import Content, StepResult, Verdict
 from accord.core.model.spec import Spec, Step, env_of, find_disk_limit, secrets_of
@@ -53,10 +54,6 @@ from accord.sandbox.guest.unzip import MAX_TEXT_BYTES, looks_executable, normali
 from accord.system import logs
 from accord.system.disk import open_replacement, while_room
 
-MAX_OUTPUT_NAME_BYTES = 128 << 10
-"""The maximum total size of all output file names, including dropped ones, because the task
-document stores them. Further files are dropped and listed as ``…``.
-"""
 _MAX_SNAPSHOT_FILES = 100_000
 """The maximum number of files and directories in a snapshot of the work directory."""
 
@@ -478,27 +475,23 @@ class ProgramRunner:
 
     # -- collect -------------------------------------------------------------------------
 
-    def collect(self, outputs: Outputs) -> tuple[dict[str, Content], tuple[str, ...]]:
-        """Save the output files. Return their contents by path, and the paths that exceeded a limit."""
-        files: dict[str, Content] = {}
-        dropped: list[str] = []
-        name_bytes_left = MAX_OUTPUT_NAME_BYTES
+    def collect(self, outputs: Outputs) -> KeptFiles:
+        """Save the output files that are within the limits."""
         settings = self._context.settings
-        items = self.list_output_files(settings.max_output_files, settings.max_output_bytes)
-        for number, item in enumerate(items):
+        limits = settings.max_output_files, settings.max_output_bytes
+        files = KeptFiles(*limits)
+        for number, item in enumerate(self.list_output_files(*limits)):
             self._run.raise_if_stopped()
-            path = item.path if isinstance(item, OutputFile) else item
-            name_bytes_left -= len(path.encode(errors="replace"))
-            if name_bytes_left < 0:
-                dropped.append("…")
-                break
-            if isinstance(item, OutputFile):
-                files[path] = outputs.save_file(f"kept-{number}", item.chunks)
-            else:
-                dropped.append(path)
-        return files, tuple(dropped)
+            if isinstance(item, DroppedFile):
+                files.drop(item)
+            elif files.admit(item.path, item.size):
+                files.contents[item.path] = outputs.write_file(f"kept-{number}", item.chunks)
+        outputs.sync_files(files.contents.values())
+        return files
 
-    def list_output_files(self, max_files: int, max_bytes: int) -> Iterator[OutputFile | str]:
+    def list_output_files(
+        self, max_files: int, max_bytes: int
+    ) -> Iterator[OutputFile | DroppedFile]:
         """Yield the files that match the spec's ``outputs``, like ``Sandbox.collect``."""
         globs = self._spec.outputs
         return self.sandbox.collect(globs, max_files, max_bytes) if globs else iter(())

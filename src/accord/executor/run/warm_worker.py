@@ -22,6 +22,7 @@ import msgspec
 
 from accord.core.model.errors import SandboxError
 from accord.core.model.masking import SecretMasker
+from accord.core.model.output_files import DroppedFile, DropReason, KeptFiles
 from accord.core.model.replica import Phase
 from accord.core.model.result import Content, Result, Verdict
 from accord.core.model.spec import Spec, secrets_of
@@ -44,6 +45,7 @@ _IDLE_WALL_SECONDS = 120.0
 stops an idle one sooner.
 """
 _CHUNK_BYTES = 1 << 20
+_MAX_KEPT_INPUT_FILES = 1_000
 _MAX_LINE_BYTES = 200
 _FILE_LINE = re.compile(rb"file (\d{1,15}) (\w[\w.-]{0,99})\n")
 _DONE_LINE = re.compile(rb"done (1?\d?\d|2[0-4]\d|25[0-5])\n")
@@ -215,7 +217,7 @@ class _WarmWorker:
         limits = self._spec.execute.limits
         is_crowded = (  # the files of a sandbox count as its memory too
             4 * sum(item.size for item in self._files.values()) > min(limits.disk, limits.memory)
-            or len(self._files) > self._run.context.settings.max_output_files
+            or len(self._files) > _MAX_KEPT_INPUT_FILES
         )
         unused = [path for path in self._files if path not in needed] if is_crowded else []
         for path in unused:
@@ -257,12 +259,11 @@ class _WarmWorker:
                 note_interruption(self._run, ended, outputs.streams["stderr"])
             elif not ended.limit:
                 outputs.streams["stderr"].append(_BAD_RESPONSE_MESSAGE)
-            return Result(
+            result = Result(
                 verdict=verdict_of(ended, Verdict.RUNTIME_ERROR),
                 execute=outputs.with_streams(step_result(ended, ())),
-                output_files=files.save(outputs),
-                dropped_output_files=tuple(files.dropped),
             )
+            return files.save(outputs).attach(result)
 
     def _end_lap(self, exit_code: int | None, *, kill: bool) -> CommandResult:
         """Return the usage of the current task. Without ``exit_code``, wait until the program has ended."""
@@ -301,29 +302,41 @@ class _ResponseFiles:
         self._bytes_left = run.context.settings.max_output_bytes
         self._stack = stack
         self._files: dict[str, IO[bytes]] = {}
-        self.dropped: dict[str, None] = {}
+        self._dropped_names: set[str] = set()
+        self._kept = KeptFiles(self._max_files, self._bytes_left)
 
     def append(self, name: str, size: int, read: Callable[[int], bytes]) -> None:
         """Read ``size`` bytes into a file. A file that exceeds a limit is dropped whole."""
         is_too_many = name not in self._files and len(self._files) >= self._max_files
-        if name in self.dropped or is_too_many or size > self._bytes_left:
-            self._files.pop(name, None)
-            self.dropped[name if len(self.dropped) < self._max_files else "…"] = None
-        elif name not in self._files:
+        if is_too_many or size > self._bytes_left:
+            self._drop(name, DropReason.COUNT if is_too_many else DropReason.SIZE)
+        elif name not in self._files and name not in self._dropped_names:
             file = tempfile.SpooledTemporaryFile(_CHUNK_BYTES, dir=self._temp_dir)  # noqa: SIM115 - the stack closes it
             self._files[name] = self._stack.enter_context(file)
+
         while size and (chunk := read(min(size, _CHUNK_BYTES))):
             size -= len(chunk)
             if name in self._files:
                 self._bytes_left -= self._files[name].write(chunk)
 
-    def save(self, outputs: Outputs) -> dict[str, Content]:
-        contents = {}
+    def _drop(self, name: str, reason: DropReason) -> None:
+        self._files.pop(name, None)
+        if name in self._dropped_names:
+            return
+        self._kept.drop(DroppedFile(path=name, reason=reason))
+        if len(self._dropped_names) < self._max_files:
+            self._dropped_names.add(name)
+        else:  # no more names can be remembered, so no new file may begin
+            self._max_files = 0
+
+    def save(self, outputs: Outputs) -> KeptFiles:
         for number, (name, file) in enumerate(sorted(self._files.items())):
-            file.seek(0)
-            chunks = iter(partial(file.read, _CHUNK_BYTES), b"")
-            contents[name] = outputs.save_file(f"kept-{number}", chunks)
-        return contents
+            if self._kept.admit(name, file.tell()):
+                file.seek(0)
+                chunks = iter(partial(file.read, _CHUNK_BYTES), b"")
+                self._kept.contents[name] = outputs.write_file(f"kept-{number}", chunks)
+        outputs.sync_files(self._kept.contents.values())
+        return self._kept
 
 
 def _source_files(spec: Spec) -> dict[str, Content]:

@@ -14,6 +14,7 @@ from pydantic import BaseModel, Field, RootModel, StringConstraints
 from werkzeug.exceptions import TooManyRequests
 
 from accord.core.grading.redaction import has_hidden_cases
+from accord.core.lifecycle.admission import check_retryable
 from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.disagreement import has_differing_results
 from accord.core.lifecycle.explain import explain_for_student
@@ -598,6 +599,7 @@ def apply_edits(tasks: Sequence[Task], changes: object) -> list[NewTask]:
     Raises Invalid or Forbidden.
     """
     for task in tasks:
+        check_retryable(task)
         _check_problem_retry(task, changes)
         _check_secrets(task, changes)
     parser = _task_parser(tasks[0].user)

@@ -23,9 +23,9 @@ from accord.core.lifecycle.batch import (
     status_of_batch,
 )
 from accord.core.lifecycle.events import CancelRequested, Replaced
-from accord.core.lifecycle.state_machine import TaskOrigin
+from accord.core.lifecycle.state_machine import TaskOrigin, create_rejected_task
 from accord.core.lifecycle.status import OPEN_STATUSES, Status, TaskQuery, is_done
-from accord.core.model.errors import Corrupt, Forbidden, NotFound
+from accord.core.model.errors import Corrupt, Forbidden, Invalid, NotFound
 from accord.core.model.ids import (
     BatchId,
     TaskId,
@@ -45,7 +45,7 @@ from accord.judicator.daemons.periodic import FailureBackoff
 from accord.judicator.daemons.user_workers import UserWorkers
 from accord.judicator.daemons.webhook import WebhookAssimilator, encode_event
 from accord.judicator.handlers.dependencies import DependencyTracker
-from accord.judicator.handlers.result_export import ResultsArchive
+from accord.judicator.handlers.results_archive import ResultsArchive
 from accord.judicator.handlers.tasks import TaskFactory, copy_for_retry
 from accord.judicator.records.blob_ledger import announce_expiry
 from accord.judicator.scheduler.messages import PurgeBatch
@@ -61,7 +61,6 @@ others.
 """
 BATCH_PAGE_SIZE = 200
 STALE_CHECK_INTERVAL_SECONDS = 10.0
-MAX_REDUCE_INPUT_BYTES = 256 << 20
 """The limit for the results passed to a reduce task, which runs last and combines a batch's results.
 Its working directory is in memory.
 """
@@ -364,8 +363,7 @@ class FinalizeBatches:
 
     When all tasks of a batch are done, their results are archived and passed to its reduce task as data.
     That task is stored in one commit with the batch, so a batch that was cancelled or retried meanwhile
-    does not get it. The archive is limited to MAX_REDUCE_INPUT_BYTES, and to half of the reduce task's
-    disk limit.
+    does not get it. If the archive cannot be whole, the reduce task is created as failed.
     """
 
     name = "finalize_batches"
@@ -389,6 +387,7 @@ class FinalizeBatches:
         self._store = context.store
         self._blobs = context.blobs
         self._storage = context.storage
+        self._policy = context.policy
         self._task_factory = task_factory
         self._backoff: FailureBackoff[BatchId] = FailureBackoff()
 
@@ -452,27 +451,27 @@ class FinalizeBatches:
         return int(self._task_updater.update_batch(_replace(batch, on_finish_notified=True)))
 
     def _submit_reduce_task(self, batch: Batch, reduce_task: NewTask) -> int:
-        data, omitted = self._archive_results(batch, reduce_task)
-        task = self._create_reduce_task(batch, reduce_task, data)
-        updated = _replace(batch, reduce_task=task.id, omitted=omitted)
-        if not self._task_updater.update_batch(updated, [task]):
+        task = self._create_reduce_task(batch, reduce_task)
+        if not self._task_updater.update_batch(_replace(batch, reduce_task=task.id), [task]):
             return 0
-        extra = {"action": "reducing", "batch": batch.id, "task": task.id, "bytes": data.size}
+        extra = {"action": "reducing", "batch": batch.id, "task": task.id}
         _log.info("The reduce task of a batch was submitted", extra=extra)
         return 1
 
-    def _archive_results(self, batch: Batch, reduce_task: NewTask) -> tuple[Content, int]:
-        max_bytes = min(MAX_REDUCE_INPUT_BYTES, reduce_task.spec.execute.limits.disk // 2)
-        archive = ResultsArchive(self._store, self._blobs, batch, max_bytes)
-        digest, size = self._blobs.put(archive.chunks(), reduce_task.user)
-        return Content(digest=digest, size=size), archive.omitted
-
-    def _create_reduce_task(self, batch: Batch, reduce_task: NewTask, data: Content) -> Task:
+    def _create_reduce_task(self, batch: Batch, reduce_task: NewTask) -> Task:
         new_task = _replace(
-            reduce_task,
-            name=reduce_task.name or f"reduce {batch.name or batch.id}",
-            spec=_replace(reduce_task.spec, data=data),
+            reduce_task, name=reduce_task.name or f"reduce {batch.name or batch.id}"
         )
         task_id = reduce_task_id(batch.id, batch.reduce_round)
+        origin = TaskOrigin(reduces=batch.id)
+
+        archive = ResultsArchive(self._store, self._blobs, batch, new_task.spec.execute.limits.disk)
+        try:
+            digest, size = self._blobs.put(archive.chunks(), new_task.user)
+        except Invalid as error:
+            now = self._store.now()
+            return create_rejected_task(new_task, task_id, now, self._policy, origin, error.message)
+
+        spec = _replace(new_task.spec, data=Content(digest=digest, size=size))
         now = self._store.now()  # archiving the results may have taken long
-        return self._task_factory.create(new_task, task_id, now, TaskOrigin(reduces=batch.id))
+        return self._task_factory.create(_replace(new_task, spec=spec), task_id, now, origin)

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -33,6 +34,7 @@ from accord.core.model.replica import (
 )
 from accord.core.model.result import (
     EMPTY_CONTENT,
+    Content,
     ErrorClass,
     Failure,
     Result,
@@ -46,7 +48,9 @@ from accord.judicator.loop.reads import read_intact_tasks
 from accord.judicator.loop.runner import SchedulerLoop
 from accord.judicator.records.contents import inline_bytes, offload_large_outputs
 from accord.judicator.records.dependency_files import attach_dependency_files
+from accord.judicator.records.output_quota import fit_into_quota
 from accord.judicator.records.result_blobs import has_result_blobs
+from accord.judicator.records.slow_checks import MAX_PROMPT_BLOBS, SlowChecks, map_blobs
 from accord.judicator.scheduler.messages import Disconnect, HandleReport, ReplicaKey
 from accord.judicator.scheduler.registration import validate_hello
 from accord.judicator.scheduler.tasks import LOAD_PAGE_SIZE, MAX_RESULT_METADATA_BYTES
@@ -84,6 +88,7 @@ class ReportHandler(ReportCalls):
     """
 
     def __init__(self, context: JudicatorContext, max_stream_bytes: int) -> None:
+        self._context = context
         self._blobs = context.blobs
         self._storage = context.storage
         self._max_stream_bytes = max_stream_bytes
@@ -93,6 +98,7 @@ class ReportHandler(ReportCalls):
         self._watchers = context.watchers
         self._policy = context.policy
         self._result_blobs = context.listener.result_blobs
+        self._slow_checks: SlowChecks[Event] = SlowChecks(context.clock)
 
     def report(self, report: Report) -> ReportResponse:
         return self._loop.wait(self.begin_report(report))
@@ -150,19 +156,29 @@ class ReportHandler(ReportCalls):
         return msgspec.structs.replace(response, assign=assignments)
 
     def _check_completions(self, report: Report) -> list[tuple[ReplicaKey, Event]]:
-        """Return the event for each finished run, except those whose outputs cannot be stored now."""
+        """Return the event for each finished run, except those whose outputs are not stored yet."""
         executor = self._executors.get(report.executor)
         info = report.hello or (executor.info if executor else None)
+        cores = info.cores if info else 1
+
         completions = []
         for finished, task in self._read_tasks(report.finished[:MAX_FINISHED_PER_REPORT]):
+            key = finished.task, finished.number
+            check = partial(self._check_completion, report.executor, finished, task, cores)
             with suppress(DiskFull):
-                event = self._completion_event(
-                    report.executor, finished, task, info.cores if info else 1
-                )
-                if task:
-                    self._grant_expected_blobs(task, event)
-                completions.append(((finished.task, finished.number), event))
+                if _count_blobs(finished) <= MAX_PROMPT_BLOBS:
+                    completions.append((key, check()))
+                elif event := self._slow_checks.poll((report.executor, key), check):
+                    completions.append((key, event))
         return completions
+
+    def _check_completion(
+        self, executor: ExecutorName, finished: FinishedReplica, task: Task | None, cores: int
+    ) -> Event:
+        event = self._completion_event(executor, finished, task, cores)
+        if task:
+            self._grant_expected_blobs(task, event)
+        return event
 
     def _read_tasks[RunT: (Chunk, HeldReplica, FinishedReplica)](
         self, updates: Sequence[RunT]
@@ -205,6 +221,7 @@ class ReportHandler(ReportCalls):
             replica = task.replica(number) if task else None
             is_expected = replica and replica.executor == executor and replica.result is None
             if task and is_expected and isinstance(end, Result):
+                end = fit_into_quota(end, task, self._context)
                 end = offload_large_outputs(end, task, self._blobs)
             return Reported(
                 number=number,
@@ -242,11 +259,14 @@ class ReportHandler(ReportCalls):
             if child.startswith(parent):
                 return f"{child[:-1][:80]!r} is nested under a file"
         for item in result.contents():
-            if item.inline is None:
-                if self._blobs.renew(item.digest) != item.size:
-                    return f"there is no blob {item.digest} of {item.size} bytes"
-            elif item is not EMPTY_CONTENT and is_damaged(item):
+            if item.inline is not None and item is not EMPTY_CONTENT and is_damaged(item):
                 return f"{item.size} bytes do not match the digest {item.digest}"
+
+        blobs = _list_blobs(result)
+        sizes = map_blobs(self._blobs.renew, [blob.digest for blob in blobs])
+        for blob, size in zip(blobs, sizes, strict=True):
+            if size != blob.size:
+                return f"there is no blob {blob.digest} of {blob.size} bytes"
         return ""
 
     def _store_progress(self, progress: Sequence[HeldReplica], executor: ExecutorName) -> None:
@@ -310,6 +330,14 @@ def _check_task_ids(report: Report) -> None:
     )
     if any(len(run.task) > MAX_TASK_ID_CHARS for run in runs):
         raise Invalid("The report names a task by something that is not an id.", field="task")
+
+
+def _list_blobs(result: Result) -> list[Content]:
+    return list(dict.fromkeys(item for item in result.contents() if item.inline is None))
+
+
+def _count_blobs(finished: FinishedReplica) -> int:
+    return len(_list_blobs(finished.end)) if isinstance(finished.end, Result) else 0
 
 
 def _has_result(event: Event) -> bool:

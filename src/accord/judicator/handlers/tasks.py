@@ -10,7 +10,12 @@ from functools import partial
 
 import msgspec
 
-from accord.core.lifecycle.admission import check_task, is_same_submission, owner_of_content
+from accord.core.lifecycle.admission import (
+    check_retryable,
+    check_task,
+    is_same_submission,
+    owner_of_content,
+)
 from accord.core.lifecycle.events import CancelRequested, Replayed
 from accord.core.lifecycle.explain import ClusterSnapshot, explain, explain_stuck_queue, is_stuck
 from accord.core.lifecycle.state_machine import TaskOrigin, create_rejected_task, create_task
@@ -301,6 +306,7 @@ class TaskHandler(TaskCalls):
     def retry_task(self, task_id: TaskId, actor: str = "") -> Task:
         task = self._load_done_task(task_id)
         self._submissions.check_task(Change.RETRY, task, actor)
+        check_retryable(task)
         return self._add([copy_for_retry(task, task_id)], actor)[0]
 
     def purge(self, task_id: TaskId, actor: str = "") -> None:

@@ -13,6 +13,7 @@ from accord.core.model.result import Content
 from accord.core.model.task import Task
 from accord.core.model.user import name_hidden_account
 from accord.core.model.volunteers import confirmed_part
+from accord.judicator.records.slow_checks import map_blobs
 from accord.judicator.records.storage_quota import StorageQuota
 from accord.ports.blobs import BlobStore
 
@@ -22,7 +23,7 @@ _MAX_REMEMBERED_GRANTS = 50_000
 class ResultBlobs:
     """Thread-safe.
 
-    Each grant is a write, and a result may have a thousand. So the report's handler makes them for the
+    Each grant is a write, and a result may have thousands. So the report's handler makes them for the
     change that it expects, and the loop only makes those that it has missed.
     """
 
@@ -37,15 +38,20 @@ class ResultBlobs:
         if not has_result_blobs(after):
             return
         holder = name_hidden_account(after.user) if has_autograder(after.spec) else after.user
-        for content in _find_new_blobs(before, after):
-            key = after.id, content.digest
-            with self._lock:
-                if key in self._granted:
-                    continue
+        with self._lock:
+            blobs = [
+                content
+                for content in dict.fromkeys(_find_new_blobs(before, after))
+                if (after.id, content.digest) not in self._granted
+            ]
+
+        def grant_blob(content: Content) -> None:
             self._blobs.allow(content.digest, holder)
-            self._storage.record_result(after.user, content.digest, content.size)
             with self._lock:
-                self._granted[key] = None
+                self._storage.record_result(after.user, content.digest, content.size)
+                self._granted[after.id, content.digest] = None
+
+        map_blobs(grant_blob, blobs)
 
 
 def has_result_blobs(task: Task) -> bool:

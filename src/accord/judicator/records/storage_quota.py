@@ -304,6 +304,11 @@ class StorageQuota(StorageCalls):
             return False
         return True
 
+    def has_room(self, user: UserName, new_bytes: int) -> bool:
+        """Return whether ``new_bytes`` fit into the user's quota, by the last measurement."""
+        usage = self._usage_of(user, self.get_upload_usage())
+        return not usage.limit or usage.used + new_bytes <= usage.limit
+
     def has_spare_capacity(self, user: UserName, new_bytes: int) -> bool:
         """Return whether optional files would leave half of the quota, even if deleted files count."""
         self._measure_if_stale()

@@ -14,6 +14,8 @@ from accord.ports.judicator import TransferProgress
 
 MAX_BLOBS_PER_EXECUTOR = 64
 """The most blobs of one executor that count in one pass. Even small ones add up to the minimum rate."""
+MIN_BLOB_BYTES = 1 << 10
+"""A smaller blob counts as this much. Thousands of tiny files take long, however fast the link is."""
 _PAGE_SIZE = 500
 
 
@@ -30,6 +32,9 @@ class TransferMeter:
 
     def record_chunk(self, executor: ExecutorName, name: str, offset: int, size: int) -> None:
         """Record a chunk of the download with the digest ``name``, or of the upload with that name."""
+        if size and not offset:
+            size = max(size, MIN_BLOB_BYTES)
+
         with self._lock:
             blobs = self._progress[executor]
             earlier = blobs.get(name)

@@ -41,12 +41,12 @@ ends well within the store's time limit for a transaction.
 """
 LOAD_PAGE_SIZE = 64
 """How many tasks of one message are in memory at once, besides those that it has changed."""
-MAX_RESULT_METADATA_BYTES = 2 << 20
+MAX_RESULT_METADATA_BYTES = 3 << 20
 """The most bytes that one result may add to a document besides its streams: file names, test cases,
 feedback.
 """
-MAX_DOCUMENT_BYTES = 8 << 20
-"""A task document larger than this accepts no more results. The store's own limit is twice this."""
+MAX_DOCUMENT_BYTES = 5 << 20
+"""A task document larger than this accepts no more results. With one more, it still fits an RPC message."""
 
 _RESULTS_TOO_LARGE_FAILURE = Failure(
     error_class=ErrorClass.INTERNAL_FAIL,

@@ -301,9 +301,15 @@ def _handle_save(connection: FrameSocket, work_dir: SafeDirectory, frame: Sandbo
 
 
 def _handle_list(connection: FrameSocket, work_dir: SafeDirectory, frame: SandboxFrame) -> None:
-    for path, size, mode in work_dir.walk(*map(int, frame.fields)):
+    max_entries, max_path_bytes = map(int, frame.fields)
+    unlisted_depths: set[int] = set()
+    for path, size, mode in work_dir.walk(max_entries, max_path_bytes, unlisted_depths.add):
         connection.send(b"file", path, b"%d" % size, b"%d" % mode)
-    connection.send(b"end")
+
+    if unlisted_depths:
+        connection.send(b"end", b"%d" % min(unlisted_depths))
+    else:
+        connection.send(b"end")
 
 
 def _handle_open(connection: FrameSocket, work_dir: SafeDirectory, frame: SandboxFrame) -> None:

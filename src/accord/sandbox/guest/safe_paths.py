@@ -12,7 +12,7 @@ import stat
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
 _OPEN_DIR_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _MAX_WALK_DEPTH = 128
@@ -85,10 +85,15 @@ class SafeDirectory:
         return fd, file_stat.st_size
 
     def walk(
-        self, max_entries: int, max_path_bytes: int = MAX_LISTING_BYTES
+        self,
+        max_entries: int,
+        max_path_bytes: int = MAX_LISTING_BYTES,
+        on_unlisted: Callable[[int], object] = lambda _depth: None,
     ) -> Iterator[tuple[bytes, int, int]]:
-        """Yield (path, size, mode) for each entry, stopping silently at the limits. Only regular files
-        have a size; others have -1.
+        """Yield (path, size, mode) for each entry, up to the limits. Only regular files have a size;
+        others have -1.
+
+        ``on_unlisted`` gets the depth of a directory of which entries are left out. The root has depth 0.
         """
         pending: list[list[bytes]] = [[]]
         while pending:
@@ -96,29 +101,34 @@ class SafeDirectory:
             try:
                 fd = self._open_dir(parent_parts, create=False)
             except BadPath:
+                on_unlisted(len(parent_parts))
                 continue
 
             try:
                 with os.scandir(fd) as entries:
                     for entry in entries:
-                        max_entries -= 1
-                        if max_entries < 0:
-                            return
-
                         parts = [*parent_parts, os.fsencode(entry.name)]
                         path = b"/".join(parts)
+                        max_entries -= 1
                         max_path_bytes -= len(path)
-                        if max_path_bytes < 0:
+                        if max_entries < 0 or max_path_bytes < 0:
+                            on_unlisted(min(map(len, [parent_parts, *pending])))
                             return
 
                         try:
                             file_stat = entry.stat(follow_symlinks=False)
                         except OSError:  # the directory is readable but not searchable
+                            on_unlisted(len(parent_parts))
                             continue
                         size = file_stat.st_size if stat.S_ISREG(file_stat.st_mode) else -1
                         yield path, size, file_stat.st_mode
-                        if stat.S_ISDIR(file_stat.st_mode) and len(parts) <= _MAX_WALK_DEPTH:
+
+                        if not stat.S_ISDIR(file_stat.st_mode):
+                            continue
+                        if len(parts) <= _MAX_WALK_DEPTH:
                             pending.append(parts)
+                        else:
+                            on_unlisted(len(parts))
             finally:
                 os.close(fd)
 

@@ -14,7 +14,7 @@ import fcntl
 import os
 import tempfile
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -92,11 +92,8 @@ class FileBlobStore(CheckedBlobStore):
     def allow(self, digest: Digest, user: UserName) -> int | None:
         path = self._path(digest)
         with _translate_os_errors():
-            with self._lock():
-                if not path.exists():
-                    return None
-                self._renew(path)
-                _grant_path(path, user).touch()
+            if not self._renew(path, user):
+                return None
             sync_directory(path.parent)
         return self.size(digest)
 
@@ -113,21 +110,26 @@ class FileBlobStore(CheckedBlobStore):
     def renew(self, digest: Digest) -> int | None:
         path = self._path(digest)
         if _is_older(path, _nanoseconds(self._now() - RENEW_INTERVAL_SECONDS)):
-            with _translate_os_errors(), self._lock():
-                if path.exists():
-                    self._renew(path)
+            with _translate_os_errors():
+                self._renew(path)
         return self.size(digest)
 
     def users(self, digest: Digest) -> list[UserName]:
         return sorted(UserName(p.name[len(digest) + 1 :]) for p in _grant_paths(self._path(digest)))
 
-    def _renew(self, path: Path) -> None:
-        descriptor = os.open(path, os.O_RDONLY)
-        try:
-            self._touch(descriptor)
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+    def _renew(self, path: Path, user: UserName | None = None) -> bool:
+        """Renew a blob durably, and grant ``user`` access. Return False if there is no such blob."""
+        with ExitStack() as stack:
+            with self._lock():
+                if not path.exists():
+                    return False
+                descriptor = os.open(path, os.O_RDONLY)
+                stack.callback(os.close, descriptor)
+                self._touch(descriptor)
+                if user:
+                    _grant_path(path, user).touch()
+            os.fsync(descriptor)  # slow, so do it after releasing the lock
+        return True
 
     def _touch(self, descriptor: int) -> None:
         now = _nanoseconds(self._now())

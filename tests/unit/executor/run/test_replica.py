@@ -19,7 +19,7 @@ from accord.core.model.ids import Digest, RegistrationId, UserName
 from accord.core.model.limits import Limits
 from accord.core.model.replica import Phase
 from accord.core.model.result import Content, ErrorClass, Failure, Result, Verdict, inline_content
-from accord.core.model.spec import Environment, Secret, Source
+from accord.core.model.spec import Case, Environment, Secret, Source
 from accord.core.model.user import AUDIT_USER
 from accord.executor.cache.compiled import CompileCache
 from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
@@ -366,11 +366,41 @@ def test_long_streams_and_output_files_are_spooled(bench):
     assert output_files["none"].inline == b""
 
 
-def test_files_over_the_limit_are_listed_as_dropped(bench):
+def test_a_run_with_too_many_files_is_no_success(bench):
     bench.provider.acts["/bin/echo"] = ScriptedProgram(files={f"f{i}": b"x" for i in range(5)})
     ended = result(bench.run(outputs=("f*",)))
     assert sorted(ended.output_files) == ["f0", "f1", "f2"]
     assert ended.dropped_output_files == ("f3", "f4")
+    assert ended.verdict is Verdict.OUTPUT_LIMIT
+    assert "limit of 3 output files" in ended.feedback.message
+
+
+def test_a_run_with_too_large_files_names_the_setting(bench):
+    bench.provider.acts["/bin/echo"] = ScriptedProgram(files={"model": bytes((1 << 20) + 1)})
+    ended = result(bench.run(outputs=("model",)))
+    assert ended.verdict is Verdict.OUTPUT_LIMIT
+    assert "raise sandbox.max_output_bytes" in ended.feedback.message
+
+
+def test_a_run_whose_paths_are_too_long_together_is_no_success(bench):
+    bench.provider.acts["/bin/echo"] = ScriptedProgram(files={c * 600_000: b"x" for c in "ab"})
+    ended = result(bench.run(outputs=("*",)))
+    assert (ended.verdict, len(ended.output_files)) == (Verdict.OUTPUT_LIMIT, 1)
+
+
+def test_a_failed_run_keeps_its_verdict_if_it_also_has_too_many_files(bench):
+    files = {f"f{i}": b"x" for i in range(5)}
+    bench.provider.acts["/bin/echo"] = ScriptedProgram(exit_code=1, files=files)
+    ended = result(bench.run(outputs=("f*",)))
+    assert (ended.verdict, ended.dropped_output_files) == (Verdict.RUNTIME_ERROR, ("f3", "f4"))
+
+
+def test_the_test_case_whose_files_exceed_the_tasks_limit_fails(bench):
+    bench.provider.acts["/bin/echo"] = ScriptedProgram(files={"a": b"x", "b": b"y"})
+    ended = result(bench.run(outputs=("a", "b"), cases=(Case(), Case())))
+    assert [case.verdict for case in ended.cases] == [Verdict.OK, Verdict.OUTPUT_LIMIT]
+    assert (ended.verdict, ended.dropped_output_files) == (Verdict.OUTPUT_LIMIT, ("2/b",))
+    assert "limit of 3 output files" in ended.feedback.message
 
 
 def test_outputs_of_a_program_that_failed_are_kept_too(bench):

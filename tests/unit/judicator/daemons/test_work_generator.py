@@ -31,13 +31,13 @@ from accord.core.model.ids import (
 )
 from accord.core.model.parameters import ListAxis, RangeAxis, TableAxis
 from accord.core.model.replica import Stage
-from accord.core.model.result import Content, Result, StepResult, Verdict, inline_content
+from accord.core.model.result import EMPTY_CONTENT, Content, Result, Verdict, inline_content
 from accord.core.model.serialization import encode
 from accord.core.model.spec import Assimilation, Redundancy
 from accord.core.model.task import Task
 from accord.judicator.daemons import assimilator, work_generator
 from accord.judicator.daemons.assimilator import AppendAssimilator
-from accord.judicator.handlers.result_export import ResultsArchive
+from accord.judicator.handlers.results_archive import ResultsArchive
 from accord.ports.assimilator import TaskCompletion
 from accord.ports.store import Writes
 from tests.support.builders import make_problem
@@ -467,76 +467,67 @@ def test_recount_does_not_scan_a_large_batch(tmp_path: Path) -> None:
 # -- reduce tasks ------------------------------------------------------------------------
 
 
-def archive_of(
-    world: JudicatorHarness, batch: Batch, max_bytes: int = 1 << 20
-) -> tuple[zipfile.ZipFile, int]:
-    archive = ResultsArchive(world.store, world.blobs, batch, max_bytes)
-    data = b"".join(archive.chunks())
-    return zipfile.ZipFile(io.BytesIO(data)), archive.omitted
+def archive_of(world: JudicatorHarness, batch: Batch, disk_bytes: int = 1 << 20) -> zipfile.ZipFile:
+    archive = ResultsArchive(world.store, world.blobs, batch, disk_bytes)
+    return zipfile.ZipFile(io.BytesIO(b"".join(archive.chunks())))
 
 
-def test_files_over_the_archive_limit_are_omitted_and_counted(world: JudicatorHarness) -> None:
-    batch = world.judicator.create_batch(make_sweep(4))
-    files = {"big": inline_content(b"x" * 5000), "small": inline_content(b"y")}
-    run_all(world, world.machine(), end=make_result(output_files=files))
-    whole, omitted = archive_of(world, batch)
-    assert (len(whole.namelist()), omitted) == (9, 0)
-    capped, omitted = archive_of(world, batch, max_bytes=14_000)
-    lines = [json.loads(line) for line in capped.read("results.jsonl").splitlines()]
-    assert len(lines) == 4
-    paths = [f["path"] for line in lines for f in line["files"].values() if "path" in f]
-    assert sorted(paths) == sorted(n for n in capped.namelist() if n.startswith("files/"))
-    assert json.loads(capped.read("omitted.json")) == {"omitted": omitted}
-    assert 0 < omitted < 8
-    assert archive_of(world, batch, max_bytes=100)[1] == 8
+def finish_batch(world: JudicatorHarness, end: Result, count: int = 1) -> Batch:
+    batch = world.judicator.create_batch(make_sweep(count))
+    run_all(world, world.machine(), end=end)
+    return batch
 
 
-def test_file_name_invalid_in_a_sandbox_is_omitted_from_the_archive(
-    world: JudicatorHarness,
-) -> None:
-    batch = world.judicator.create_batch(make_sweep(1))
-    deep = "/".join("d" * 40)
-    files = {name: inline_content(b"y") for name in ("good", "a\\b", deep, "x" * 300)}
-    run_all(world, world.machine(), end=make_result(output_files=files))
-    whole, omitted = archive_of(world, batch)
-    assert [n.rpartition("/")[2] for n in whole.namelist() if n.startswith("files/")] == ["good"]
-    assert omitted == 3
+def test_the_archive_has_the_whole_stdout_and_all_files(world: JudicatorHarness) -> None:
+    stdout = 'é"\n' * 100_000
+    files = {"a/b": inline_content(b"y")}
+    batch = finish_batch(world, make_result(stdout.encode(), output_files=files), 2)
+    archive = archive_of(world, batch, 4 << 20)
+    lines = [json.loads(line) for line in archive.read("results.jsonl").splitlines()]
+    assert [(line["stdout"], line["stdout_truncated"]) for line in lines] == [(stdout, False)] * 2
+    assert [archive.read(line["files"]["a/b"]["path"]) for line in lines] == [b"y", b"y"]
+
+
+@pytest.mark.parametrize("stdout", [b"a\xff", b"a\xc3"])
+def test_stdout_that_is_no_text_is_also_a_file(world: JudicatorHarness, stdout: bytes) -> None:
+    archive = archive_of(world, finish_batch(world, make_result(stdout)))
+    line = json.loads(archive.read("results.jsonl"))
+    assert (line["stdout"], archive.read(line["stdout_path"])) == ("a\ufffd", stdout)
+
+
+@pytest.mark.parametrize(
+    ("end", "message"),
+    [
+        (make_result(bytes(600_000)), "half of its limits.disk"),
+        (
+            make_result(output_files={"big": inline_content(bytes(600_000))}),
+            "half of its limits.disk",
+        ),
+        (make_result(output_files={"a\\b": inline_content(b"y")}), "no backslash"),
+        (make_result(output_files={"/".join("d" * 40): inline_content(b"y")}), "30 levels"),
+        (make_result(output_files=dict.fromkeys(map(str, range(10_001)), EMPTY_CONTENT)), "10,000"),
+        (make_result(dropped_output_files=("withheld",)), "not available"),
+    ],
+    ids=["stdout", "file", "backslash", "depth", "count", "dropped"],
+)
+def test_an_archive_is_whole_or_refused(world: JudicatorHarness, end: Result, message: str) -> None:
+    batch = finish_batch(world, end)
+    with pytest.raises(Invalid, match=message):
+        archive_of(world, batch, (8 if len(end.output_files) > 1 else 1) << 20)
 
 
 @pytest.mark.parametrize("fault", ["missing", "damaged"])
-def test_unreadable_file_is_omitted_from_the_archive_and_not_empty(
+def test_an_unreadable_file_is_not_left_out_of_the_archive(
     world: JudicatorHarness, fault: str
 ) -> None:
-    batch = world.judicator.create_batch(make_sweep(1))
-    digest, size = world.blobs.put([b"x" * 100_000], batch.user)
-    files = {"good": inline_content(b"y"), "lost": Content(digest=digest, size=size)}
-    step = StepResult(exit_code=0, stdout=files["lost"])
-    run_all(
-        world, world.machine(), end=Result(verdict=Verdict.OK, execute=step, output_files=files)
-    )
-    assert archive_of(world, batch)[1] == 0
+    digest, size = world.blobs.put([b"x" * 100_000])
+    batch = finish_batch(world, make_result(output_files={"f": Content(digest=digest, size=size)}))
     if fault == "missing":
         remove_old(world.blobs, [], world.clock.now() + 1, 0)
     else:
         world.blobs.damage(digest)
-    whole, omitted = archive_of(world, batch)
-    assert [n.rpartition("/")[2] for n in whole.namelist() if n.startswith("files/")] == ["good"]
-    line = json.loads(whole.read("results.jsonl"))
-    assert (omitted, "path" in line["files"]["lost"]) == (1, False)
-    assert (line["stdout"], line["stdout_error"]) == (None, fault)
-
-
-@pytest.mark.parametrize("size", [10_000, 30_000, 60_000])
-def test_lines_and_files_together_stay_within_the_archive_limit(
-    world: JudicatorHarness, size: int
-) -> None:
-    batch = world.judicator.create_batch(make_sweep(20))
-    files = {f"f{n}": inline_content(b"x" * (1 << n)) for n in range(12)}
-    run_all(world, world.machine(), end=make_result(b"y" * 400, output_files=files))
-    archive, omitted = archive_of(world, batch, size)
-    sizes = [i.file_size for i in archive.infolist() if i.filename != "omitted.json"]
-    assert omitted
-    assert size // 3 < sum(sizes) <= size
+    with pytest.raises(Invalid, match=f"is {fault} on the server"):
+        archive_of(world, batch)
 
 
 def test_the_same_results_make_the_same_archive(world: JudicatorHarness) -> None:

@@ -95,7 +95,7 @@ def test_forged_bytes_under_an_agreed_digest_are_rejected(
         with_output(Content(digest=digest(CORRECT_OUTPUT), size=3, inline=CORRECT_OUTPUT)),
         make_result(output_files={"../../.bashrc": inline_content(b"")}),
         make_result(output_files={"/etc/passwd": inline_content(b"")}),
-        make_result(dropped_output_files=("x" * 60_000,) * 40),
+        make_result(dropped_output_files=("x" * 60_000,) * 60),
         Result(verdict=Verdict.OK),
         make_result(execute=StepResult(exit_code=1)),
     ],

@@ -32,8 +32,9 @@ from accord.apps.compat.sandboxfusion.responses import (
 )
 from accord.apps.compat.sandboxfusion.runners import RequestLimits, build_program, check_language
 from accord.core.lifecycle.sandbox_advice import advise_on_task
-from accord.core.model.errors import Invalid, NotSupported, Unschedulable
+from accord.core.model.errors import Invalid, NotSupported, StorageFull, Unschedulable
 from accord.core.model.languages import HELPER_DIR
+from accord.core.model.output_files import STORAGE_QUOTA_CHECK
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.http.auth import current_caller, current_services
@@ -157,6 +158,8 @@ def run_code() -> Response:
         raise Invalid(error.message, field="language") from error
     if (result := reported_result(task)) is None:
         return plain_json_response(error_response(explain_missing_result(task)))
+    if result.feedback and result.feedback.check == STORAGE_QUOTA_CHECK:
+        raise StorageFull(result.feedback.message)  # the program is not at fault
 
     fetched = {
         path: base64.b64encode(read_output(content)).decode()
