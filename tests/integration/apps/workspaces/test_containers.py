@@ -429,6 +429,28 @@ def test_a_command_during_the_upload_keeps_the_checkpoint_stale(box, world):
     assert not box.instance.stop(only_if_saved=True)
 
 
+def test_a_download_during_the_upload_does_not_keep_the_next_checkpoint_stale(box, world):
+    upload = box.judicators.upload
+    download = Start(argv=("cat", "pipe"), cwd="/tmp", user="root", is_read_only=True)
+
+    def upload_beside_a_download(*arguments):
+        box.judicators.upload = upload
+        box.instance.perform("download", download)
+        return upload(*arguments)
+
+    box.judicators.upload = upload_beside_a_download
+    box.run("mkfifo pipe")
+    box.instance.save_early()
+    assert not world.read().is_checkpoint_current
+
+    end_download = Start(argv=("sh", "-c", ": > pipe"), cwd="/tmp", user="root", is_read_only=True)
+    box.wait(box.instance.perform("end", end_download).id)
+    box.wait("download")
+    poll_until(lambda: box.instance.observe().has_only_files)
+    box.instance.save()
+    assert world.read().is_checkpoint_current
+
+
 @pytest.mark.parametrize("argv", [("sleep", "600"), ("tail", "-f", "/dev/null"), ("bash",)])
 def test_an_idle_command_keeps_no_container_from_moving(box, world, argv):
     box.start_idle(*argv)
