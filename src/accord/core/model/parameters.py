@@ -9,13 +9,20 @@ from __future__ import annotations
 import itertools
 import math
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal
 
 import msgspec
 
 from accord.core.model.errors import Invalid
 from accord.core.model.result import Content, inline_content
+from accord.core.model.shell_values import (
+    Placeholder,
+    Quoting,
+    fill_script,
+    find_quotings,
+    find_script_argument,
+)
 from accord.core.model.spec import (
     Case,
     ExpectedOutput,
@@ -138,29 +145,49 @@ def format_value(value: Scalar) -> str:
     return value if isinstance(value, str) else repr(value)
 
 
-def make_substituter(values: Mapping[str, Scalar]) -> Callable[[str], str]:
-    """Return a function that replaces each ``{name}`` in a string with its value.
+def _compile_placeholders(names: Iterable[str]) -> re.Pattern[str]:
+    """Return a pattern whose group ``name`` matches a placeholder's, and ``literal`` an escaped one's."""
+    choices = "|".join(map(re.escape, names)) or "(?!)"
+    return re.compile(rf"\{{\{{(?P<literal>{choices})\}}\}}|(?<!\$)\{{(?P<name>{choices})\}}")
+
+
+class Substituter:
+    """Replaces each ``{name}`` in a string with its value.
 
     ``{{name}}`` yields a literal ``{name}``. Shell variables (``${name}``) and other braces are left
-    alone. The function raises Invalid once its substitutions exceed what a task may hold in total, because
+    alone. Methods raise Invalid once their substitutions exceed what a task may hold in total, because
     a few placeholders could otherwise expand without limit.
 
-    >>> make_substituter({"n": 5})("f {n} {{n}} ${n} {m} {'a': {n}}")
+    >>> Substituter({"n": 5})("f {n} {{n}} ${n} {m} {'a': {n}}")
     "f 5 {n} ${n} {m} {'a': 5}"
     """
-    if not values:
-        return lambda text: text
-    names = "|".join(map(re.escape, values))
-    pattern = re.compile(rf"\{{\{{({names})\}}\}}|(?<!\$)\{{({names})\}}")
 
-    remaining_chars = MAX_INLINE_TOTAL_BYTES
+    def __init__(self, values: Mapping[str, Scalar]) -> None:
+        self._values = values
+        self._pattern = _compile_placeholders(values)
+        self._remaining_chars = MAX_INLINE_TOTAL_BYTES
 
-    def expand(match: re.Match[str]) -> str:
-        nonlocal remaining_chars
-        literal, name = match.groups()
-        text = f"{{{literal}}}" if literal else format_value(values[name])
-        remaining_chars -= len(text)
-        if remaining_chars < 0:
+    def __call__(self, text: str) -> str:
+        return self._pattern.sub(self._expand, text) if "{" in text else text
+
+    def fill_script(self, script: str) -> tuple[str, dict[str, str]]:
+        """Return a filled shell script, and the environment variables that pass values to it.
+
+        A placeholder that is the whole script stands for a command. Any other value is only ever text.
+        """
+        if self._pattern.fullmatch(script.strip()):
+            return self(script), {}
+        placeholders = [
+            Placeholder(span=match.span(), text=self._expand(match), name=match["name"])
+            for match in self._pattern.finditer(script)
+        ]
+        return fill_script(script, placeholders)
+
+    def _expand(self, match: re.Match[str]) -> str:
+        literal = match["literal"]
+        text = f"{{{literal}}}" if literal else format_value(self._values[match["name"]])
+        self._remaining_chars -= len(text)
+        if self._remaining_chars < 0:
             raise Invalid(
                 f"The parameters add more than {MAX_INLINE_TOTAL_BYTES // 1024} KiB. Shorten them, or let "
                 "the program read them from a file.",
@@ -168,7 +195,31 @@ def make_substituter(values: Mapping[str, Scalar]) -> Callable[[str], str]:
             )
         return text
 
-    return lambda text: pattern.sub(expand, text) if "{" in text else text
+
+def find_plain_parameters(spec: Spec, names: Iterable[str]) -> set[str]:
+    """Return the parameters whose values must pass ``check_plain``, because of where a script has them."""
+    pattern = _compile_placeholders(names)
+    plain_names = set()
+    for step in filter(None, (spec.compile, spec.execute)):
+        words, script_index = _split_step(step)
+        if script_index is None:
+            continue
+
+        script = words[script_index]
+        matches = [*pattern.finditer(script)]
+        quotings = find_quotings(script, tuple(match.span() for match in matches))
+        for match, quoting in zip(matches, quotings, strict=True):
+            if match["name"] and quoting is Quoting.OPAQUE:
+                plain_names.add(match["name"])
+    return plain_names
+
+
+def _split_step(step: Step) -> tuple[list[str], int | None]:
+    """Return a step's command and arguments, and which of them is a shell script, if any."""
+    if isinstance(step.command, str):
+        return [step.command, *step.args], 0
+    words = [*step.command, *step.args]
+    return words, find_script_argument(words)
 
 
 def placeholder_names(text: str) -> Iterator[str]:
@@ -188,9 +239,10 @@ def fill_template(template: NewTask, values: Mapping[str, Scalar]) -> NewTask:
     outputs (also of test cases), and the names of source, output, compared and checked files. It does not
     cover the contents of source files, secrets, check options, comparators or checkers.
 
-    Raises Invalid if two files get the same name, or if the values are too large for a task.
+    Raises Invalid if two files get the same name, if the values are too large for a task, or if one would
+    become shell code.
     """
-    substitute = make_substituter(values)
+    substitute = Substituter(values)
     labels = {key: substitute(value) for key, value in template.labels.items()}
     return replace(
         template,
@@ -200,7 +252,7 @@ def fill_template(template: NewTask, values: Mapping[str, Scalar]) -> NewTask:
     )
 
 
-def _fill_spec(spec: Spec, substitute: Callable[[str], str]) -> Spec:
+def _fill_spec(spec: Spec, substitute: Substituter) -> Spec:
     return replace(
         spec,
         source=_fill_source(spec.source, substitute),
@@ -214,12 +266,12 @@ def _fill_spec(spec: Spec, substitute: Callable[[str], str]) -> Spec:
     )
 
 
-def _fill_expected(expected: ExpectedOutput, substitute: Callable[[str], str]) -> ExpectedOutput:
+def _fill_expected(expected: ExpectedOutput, substitute: Substituter) -> ExpectedOutput:
     text = _fill_content(expected.text, substitute) if expected.text else None
     return replace(expected, file=substitute(expected.file), text=text)
 
 
-def _fill_case(case: Case, substitute: Callable[[str], str]) -> Case:
+def _fill_case(case: Case, substitute: Substituter) -> Case:
     return replace(
         case,
         name=substitute(case.name),
@@ -228,7 +280,7 @@ def _fill_case(case: Case, substitute: Callable[[str], str]) -> Case:
     )
 
 
-def _fill_redundancy(redundancy: Redundancy, substitute: Callable[[str], str]) -> Redundancy:
+def _fill_redundancy(redundancy: Redundancy, substitute: Substituter) -> Redundancy:
     """Fill in the paths of compared files, which must match the names of the output files."""
     if not isinstance(redundancy.comparator, FilesComparator):
         return redundancy
@@ -236,7 +288,7 @@ def _fill_redundancy(redundancy: Redundancy, substitute: Callable[[str], str]) -
     return replace(redundancy, comparator=FilesComparator(paths=paths))
 
 
-def _fill_source(source: Source | None, substitute: Callable[[str], str]) -> Source | None:
+def _fill_source(source: Source | None, substitute: Substituter) -> Source | None:
     if source is None or not source.files:
         return source
     files = {substitute(path): file for path, file in source.files.items()}
@@ -245,23 +297,30 @@ def _fill_source(source: Source | None, substitute: Callable[[str], str]) -> Sou
     return replace(source, files=files)
 
 
-def _fill_step(step: Step, substitute: Callable[[str], str]) -> Step:
-    command = step.command
+def _fill_step(step: Step, substitute: Substituter) -> Step:
+    words, script_index = _split_step(step)
+    env = {
+        name: substitute(value) if isinstance(value, str) else value
+        for name, value in step.env.items()
+    }
+    for index, word in enumerate(words):
+        if index == script_index:
+            words[index], variables = substitute.fill_script(word)
+            env |= variables
+        else:
+            words[index] = substitute(word)
+
+    command_length = len(words) - len(step.args)
     return replace(
         step,
-        command=substitute(command)
-        if isinstance(command, str)
-        else tuple(map(substitute, command)),
-        args=tuple(map(substitute, step.args)),
-        env={
-            name: substitute(value) if isinstance(value, str) else value
-            for name, value in step.env.items()
-        },
+        command=words[0] if isinstance(step.command, str) else tuple(words[:command_length]),
+        args=tuple(words[command_length:]),
+        env=env,
         stdin=_fill_content(step.stdin, substitute) if step.stdin else None,
     )
 
 
-def _fill_content(template: Content, substitute: Callable[[str], str]) -> Content:
+def _fill_content(template: Content, substitute: Substituter) -> Content:
     """Fill in inline content. Bytes that are not valid UTF-8 pass through unchanged."""
     if template.inline is None or b"{" not in template.inline:
         return template

@@ -35,11 +35,11 @@ from accord.core.model.parameters import (
     Axis,
     ListAxis,
     RangeAxis,
+    Substituter,
     TableAxis,
     check_axes,
     fill_template,
     grid_size,
-    make_substituter,
     parameters_at,
 )
 from accord.core.model.result import inline_content
@@ -224,7 +224,7 @@ def test_a_grid_is_the_product_of_its_axes_last_one_fastest(described):
     ],
 )
 def test_a_placeholder_is_filled_once(text, filled):
-    assert make_substituter({"n": 5, "c": "{n}"})(text) == filled
+    assert Substituter({"n": 5, "c": "{n}"})(text) == filled
 
 
 def test_placeholders_are_filled_in_every_supported_field():

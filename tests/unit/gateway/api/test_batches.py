@@ -945,3 +945,13 @@ def test_every_kind_of_batch_takes_a_ttl(site: Site) -> None:
 @pytest.mark.parametrize("ttl", ["-1", "1e12", "nan"])
 def test_ttl_out_of_range_is_rejected(site: Site, ttl: str) -> None:
     assert expect_error(stream(site, [echo(1)], f"?ttl={ttl}"))["field"] == "ttl"
+
+
+@pytest.mark.parametrize(
+    "values", [{"parameters": {"x": {"list": ["a", "$b", "c"]}}}, {"csv": "x\na\n$b\nc\n"}]
+)
+def test_a_sweep_is_refused_if_any_value_would_become_shell_code(site: Site, values: Any) -> None:
+    template = {"execute": {"command": "echo '{x}'"}}
+    response = site.post("/api/v1/batches", json={"template": template, **values})
+    assert response.status_code == 422
+    assert "'$b' has shell characters" in response.text

@@ -36,6 +36,7 @@ from accord.core.model.parameters import (
     TableAxis,
     check_axes,
     fill_template,
+    find_plain_parameters,
     format_value,
     grid_size,
     parameters_at,
@@ -43,6 +44,7 @@ from accord.core.model.parameters import (
 )
 from accord.core.model.result import EMPTY_CONTENT, Content
 from accord.core.model.serialization import check_constraints, constraint, encode
+from accord.core.model.shell_values import check_plain
 from accord.core.model.spec import (
     MAX_INLINE_CASES,
     YEAR_SECONDS,
@@ -274,6 +276,7 @@ class BatchParser:
         # generated.
         template = msgspec.structs.replace(template, spec=unpack_inline_cases(template.spec))
         self._check_no_placeholders_in_blobs(template.spec, axes)
+        run_in_thread(partial(_check_shell_values, template.spec, axes, table))
         self._check_first_and_last(template, axes, table)
         return template
 
@@ -376,6 +379,26 @@ def fingerprint_of(document: object) -> str:
 
 
 # -- parameters ------------------------------------------------------------------------------
+
+
+def _check_shell_values(spec: Spec, axes: Sequence[Axis], table: CsvTable | None) -> None:
+    """Raise Invalid if any value of the sweep would become shell code. A range has only numbers."""
+    names = find_plain_parameters(spec, (name for axis in axes for name in axis.names))
+
+    def check_values() -> None:
+        for axis in axes:
+            if isinstance(axis, ListAxis) and axis.name in names:
+                for value in axis.values:
+                    check_plain(f"{{{axis.name}}}", format_value(value))
+
+        if table is not None and not names.isdisjoint(table.names):
+            for line in table.lines:
+                for name, cell in zip(table.names, msgspec.json.decode(line), strict=True):
+                    if name in names:
+                        check_plain(f"{{{name}}}", cell)
+            table.lines.seek(0)
+
+    call_with_field_prefix("template", check_values)
 
 
 def _parse_axes(batch_in: BatchIn, table: CsvTable | None) -> tuple[Axis, ...]:
