@@ -71,6 +71,23 @@ def parse_progress(line):
     return int(words[0]), int(words[2])
 
 
+def test_results_have_the_whole_stdout_and_csv_has_no_formula(server):
+    commands = "command=echo =1+1,echo -2,seq 30000"
+    submitted = accord(
+        server, "batch", "submit", "--template", "{command}", "--param", commands, "--wait"
+    )
+    batch_id = submitted.stdout.decode().strip()
+    long = "".join(f"{number}\n" for number in range(1, 30001))
+
+    lines = accord(server, "batch", "results", batch_id).stdout.splitlines()
+    assert [json.loads(line)["stdout"] for line in lines] == ["=1+1\n", "-2\n", long]
+
+    table = accord(server, "batch", "results", batch_id, "--format", "csv").stdout.decode()
+    assert """,\"'=1+1\n\",""" in table
+    assert ',"-2\n",' in table
+    assert long in table
+
+
 def test_results_go_to_a_file_and_missing_batch_creates_none(server, tmp_path):
     submitted = accord(
         server, "batch", "submit", "--template", "echo {n}", "--param", "n=1..3", "-wq"

@@ -41,7 +41,7 @@ class BatchWatcher:
         self._oldest_unfinished_id = ""
         self._unfinished_count = 0
         consecutive_unfinished = 0
-        for result in self._client.batch_results(self._batch_id, after=self._cursor):
+        for result in self._client.batch_results(self._batch_id, after=self._cursor, preview=True):
             if result["status"] in UNFINISHED_STATUSES:
                 self._oldest_unfinished_id = self._oldest_unfinished_id or result["id"]
                 self._unfinished_count += 1

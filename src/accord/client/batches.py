@@ -216,14 +216,16 @@ class BatchMethods:
         """
         self._http.request("POST", _batch_path(batch_id) + "/purge", idempotent=False)
 
-    def batch_results(self, batch_id: str, after: str = "") -> Iterator[BatchResult]:
+    def batch_results(
+        self, batch_id: str, after: str = "", *, preview: bool = False
+    ) -> Iterator[BatchResult]:
         """Yield one result per task in index order, including unfinished tasks.
 
         Each has ``id``, ``index``, ``parameters``, ``labels``, ``status``, ``score``, ``feedback``,
-        ``error``, ``error_class``, ``error_code``, ``exit_code``, ``stdout`` (truncated text, or None if
+        ``error``, ``error_class``, ``error_code``, ``exit_code``, ``stdout`` (text, or None if
         ``stdout_error`` is ``missing`` or ``damaged``), times in seconds, ``peak_memory`` in bytes and
         ``files``. ``after`` is a task ID to start after. A broken stream resumes after the last result
-        received.
+        received. With ``preview``, ``stdout`` has at most 64 KiB, which saves a request for each longer one.
 
         Raises NotFound.
         """
@@ -240,8 +242,19 @@ class BatchMethods:
             yield None
 
         for result in self._http.resume_stream(resume, lambda item: item is None):
-            if result is not None:
-                yield result
+            if result is None:
+                continue
+            if result["stdout_truncated"] and not (preview or result["stdout_error"]):
+                self._complete_stdout(result)
+            yield result
+
+    def _complete_stdout(self, result: BatchResult) -> None:
+        """Replace the start of a result's stdout with all that the server has."""
+        path = f"/api/v1/tasks/{quote(result['id'], safe='')}/files/stdout"
+        data = self._http.request("GET", path, idempotent=True).content
+        result["stdout"] = data.decode(errors="replace")
+        # At limits.output, the server has only a part too.
+        result["stdout_truncated"] = result["verdict"] == "output_limit" and not result["feedback"]
 
     def batch_dataframe(self, batch_id: str) -> pd.DataFrame:
         """Return the results as a pandas DataFrame, with one column per parameter.
@@ -345,6 +358,8 @@ def flatten_result(result: Mapping[str, Any]) -> dict[str, Any]:
     if toolchain := result.get("toolchain"):
         row["toolchain"] = "{name}: {version} {digest}".format_map(toolchain).rstrip()
     labels = (f"{key}:{value}" for key, value in result.get("labels", {}).items())
+    if "files_dropped" in result:
+        row["files_dropped"] = " ".join(result["files_dropped"])
     return {**row, "labels": " ".join(labels), "files": " ".join(result["files"])}
 
 

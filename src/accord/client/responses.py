@@ -53,7 +53,7 @@ class BatchResult(_TaskOutcome):
     toolchain: Toolchain | None
     isolation: str | None
     stdout: str | None
-    """The start of the output, or None if there is a ``stdout_error``."""
+    """The output, or None if there is a ``stdout_error``."""
     stdout_truncated: bool
     stdout_error: str | None
     """Why the output cannot be read: missing or damaged."""

@@ -75,7 +75,10 @@ class SystemIds:
 
     def new_token(self) -> tuple[TokenId, str]:
         """Return a token's id (64 random bits) and its secret (256 random bits, safe in a URL)."""
-        return TokenId(secrets.token_hex(8)), secrets.token_urlsafe(32)
+        # A spreadsheet would read a secret that begins with "-" as a formula.
+        while (secret := secrets.token_urlsafe(32)).startswith("-"):
+            pass
+        return TokenId(secrets.token_hex(8)), secret
 
     def jitter(self) -> float:
         """Return a random number in [0, 1) with 53 bits of precision."""

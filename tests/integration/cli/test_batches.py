@@ -45,9 +45,11 @@ TRICKY_ARGUMENTS = [
 
 @pytest.mark.parametrize("argument", TRICKY_ARGUMENTS)
 def test_any_argument_reaches_the_command_as_one_word(argument):
-    for command in ("printf '%s.' {} {}", "printf %s. x{}"):
-        script = expand_placeholders(command, MapJob(number=3, argument=argument))
-        completed = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True)
+    for command in ("printf '%s.' {} {}", "printf %s. x{}", 'printf %s. "x{}"'):
+        script, env = expand_placeholders(command, MapJob(number=3, argument=argument))
+        completed = subprocess.run(
+            ["/bin/sh", "-c", script], env=env, capture_output=True, text=True, check=True
+        )
         assert completed.stdout in {f"{argument}.{argument}.", f"x{argument}."}
 
 

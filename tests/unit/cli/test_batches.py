@@ -196,9 +196,14 @@ def test_reduce_task_is_a_source_or_a_task(tmp_path):
 
 
 def test_argument_is_appended_without_a_placeholder():
-    assert expand_placeholders("wc -c", MapJob(number=1, argument="a b")) == "wc -c 'a b'"
-    assert expand_placeholders("echo {#}", MapJob(number=7, argument="a")) == "echo 7"
-    assert expand_placeholders("echo {#}:{}", MapJob(number=7, argument="a")) == "echo 7:a"
+    assert expand_placeholders("wc -c", MapJob(number=1, argument="a")) == ("wc -c a", {})
+    assert expand_placeholders("echo {#}", MapJob(number=7, argument="a")) == ("echo 7", {})
+    assert expand_placeholders("echo {#}:{}", MapJob(number=7, argument="a")) == ("echo 7:a", {})
+
+
+def test_an_argument_that_would_become_code_is_refused():
+    with pytest.raises(CliError, match="in double quotes"):
+        expand_placeholders("sh -c 'echo {}'", MapJob(number=1, argument="$(id)"))
 
 
 def made_by(command):

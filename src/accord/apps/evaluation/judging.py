@@ -64,7 +64,7 @@ class Judge:
             self.batch_ids.append(batch.id)
 
             self._complete(batch, [jobs[n] for n in pending])
-            for line in self._client.batch_results(batch.id):
+            for line in self._client.batch_results(batch.id, preview=True):
                 outcomes[pending[line["index"]]] = read_outcome(line)
 
             # The server closes a batch whose submission was interrupted long ago.

@@ -10,8 +10,8 @@ import shutil
 import signal
 import sys
 import threading
-from collections.abc import Iterator
-from typing import Annotated, Any
+from collections.abc import Callable, Iterator
+from typing import Annotated
 
 from typer import Argument, Exit, Option, Typer
 
@@ -19,6 +19,7 @@ from accord.cli.connection import connect
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url, parse_duration, parse_memory
 from accord.cli.output import print_fields, print_json, print_json_or_table
+from accord.cli.terminal import ProgramOutput
 from accord.client import AccordClientError
 from accord.client.workspace_model import Process
 from accord.client.workspaces import WorkspaceClient
@@ -135,7 +136,11 @@ def execute(
         text = command[0] if len(command) == 1 else shlex.join(command)
         has_stdin = not sys.stdin.isatty()
         process = client.start(workspace, text, stdin=has_stdin, user=user)
-        _attach(client, process, has_stdin=has_stdin)
+        outputs = {
+            "stdout": ProgramOutput("stdout", keeps_styles=True),
+            "stderr": ProgramOutput("stderr", keeps_styles=True),
+        }
+        _attach(client, process, lambda name, data: outputs[name].write(data), has_stdin=has_stdin)
 
 
 @app.command()
@@ -163,7 +168,7 @@ def shell(workspace: WorkspaceId, user: User = "", url: Url = None, token: Token
         settings = termios.tcgetattr(sys.stdin)
         try:
             tty.setraw(sys.stdin, termios.TCSANOW)
-            _attach(client, process, has_stdin=True)
+            _attach(client, process, _write_to_terminal, has_stdin=True)
         finally:
             termios.tcsetattr(sys.stdin, termios.TCSADRAIN, settings)
 
@@ -174,7 +179,19 @@ def _measure_terminal() -> tuple[int, int]:
     return size.lines, size.columns
 
 
-def _attach(client: WorkspaceClient, process: Process, *, has_stdin: bool) -> None:
+def _write_to_terminal(_stream: str, data: bytes) -> None:
+    """Write the output of an interactive shell, which needs full control of the terminal."""
+    sys.stdout.buffer.write(data)
+    sys.stdout.buffer.flush()
+
+
+def _attach(
+    client: WorkspaceClient,
+    process: Process,
+    write: Callable[[str, bytes], None],
+    *,
+    has_stdin: bool,
+) -> None:
     def send_input() -> None:
         try:
             while data := os.read(sys.stdin.fileno(), 128 << 10):
@@ -185,11 +202,6 @@ def _attach(client: WorkspaceClient, process: Process, *, has_stdin: bool) -> No
                 print(f"accord: The input was cut off. {error}", file=sys.stderr)
                 with contextlib.suppress(AccordClientError):  # the process has been lost
                     client.send_signal(process, 9)
-
-    def write(stream: str, data: bytes) -> None:
-        file: Any = (sys.stderr if stream == "stderr" else sys.stdout).buffer
-        file.write(data)
-        file.flush()
 
     if has_stdin:
         threading.Thread(target=send_input, daemon=True).start()

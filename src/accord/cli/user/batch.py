@@ -57,6 +57,7 @@ from accord.client.function_calls import FUNCTIONS_LABEL, fetch_call_summaries
 from accord.client.options import BatchFilters
 from accord.core.model.parameter_syntax import parse_parameters
 from accord.core.model.reruns import describe_reruns_with_link
+from accord.core.model.spreadsheets import format_csv
 from accord.core.model.units import format_duration
 from accord.system.clock import SystemClock
 
@@ -525,10 +526,9 @@ def _write_jsonl(rows: Iterator[ResultRow], _: ResultRow | None, stream: TextIO)
 
 def _write_csv(rows: Iterator[ResultRow], first: ResultRow | None, stream: TextIO) -> None:
     columns = list(flatten_result(first)) if first else ["index", "id"]
-    writer = tables.DictWriter(stream, columns, extrasaction="ignore", lineterminator="\n")
-    writer.writeheader()
+    stream.write(format_csv([columns]))
     for row in map(flatten_result, rows):
-        writer.writerow({name: _csv_cell(value, stream) for name, value in row.items()})
+        stream.write(format_csv([[_csv_cell(row.get(name), stream) for name in columns]]))
 
 
 def _csv_cell(value: object, stream: TextIO) -> object:

@@ -7,8 +7,11 @@ hostile too, so every part of a path that it sends is checked.
 
 from __future__ import annotations
 
+import io
 import os
-from collections.abc import Iterable, Sequence
+import zipfile
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Protocol
 from urllib.parse import quote
@@ -18,10 +21,12 @@ from typer import Option
 from accord.cli.connection import connect, find_task_or_batch
 from accord.cli.errors import EXIT_USAGE, CliError, print_error
 from accord.cli.options import TaskOrBatchId, Token, Url
-from accord.client import Batch, Client, Task
+from accord.client import Batch, Client, Task, TooLarge
 from accord.core.model.units import pluralize
 
 _OUTPUT_FILES_HINT = "Name them when you submit: --output-files '*.csv'."
+_MAX_SINGLE_DOWNLOADS = 100
+"""More files are fetched as one archive, because the server reads the task's whole list for each request."""
 
 OutputDirectory = Annotated[
     Path | None,
@@ -79,7 +84,7 @@ def get(
 def _save_batch_files(client: Client, batch: Batch, output: Path, *, force: bool) -> None:
     has_files = False
     incomplete_ids = []
-    for result in client.batch_results(batch.id):
+    for result in client.batch_results(batch.id, preview=True):
         if result["files_dropped"]:
             incomplete_ids.append(result["id"])
         if result["files"]:
@@ -173,12 +178,13 @@ def _save_output_files(
 
 
 def _download_files(
-    client: TaskFiles, task_id: str, paths: Iterable[str], directory: Path, *, force: bool
+    client: TaskFiles, task_id: str, paths: Collection[str], directory: Path, *, force: bool
 ) -> list[Path]:
     """Download a task's output files into a directory.
 
     Raises CliError if a path leaves the directory, or if a file exists and ``force`` is not set.
     """
+    read = _open_outputs(client, task_id, len(paths))
     saved = []
     for path in paths:
         if Path(path).anchor or ".." in Path(path).parts:
@@ -193,6 +199,14 @@ def _download_files(
                 f"{target} already exists. Choose another directory with -o, or add --force."
             )
         target.parent.mkdir(parents=True, exist_ok=True)
-        target.write_bytes(client.file(task_id, f"outputs/{path}"))
+        target.write_bytes(read(path))
         saved.append(target)
     return saved
+
+
+def _open_outputs(client: TaskFiles, task_id: str, count: int) -> Callable[[str], bytes]:
+    """Return a function that reads an output file by its path, for ``count`` calls."""
+    if count > _MAX_SINGLE_DOWNLOADS and isinstance(client, Client):
+        with suppress(TooLarge):
+            return zipfile.ZipFile(io.BytesIO(client.file(task_id, "outputs"))).read
+    return lambda path: client.file(task_id, f"outputs/{path}")

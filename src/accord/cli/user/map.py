@@ -13,7 +13,6 @@ import hashlib
 import io
 import os
 import re
-import shlex
 import sys
 import zipfile
 import zlib
@@ -21,7 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, BinaryIO
+from typing import Annotated, Any
 
 import msgspec
 from typer import Argument, Exit, Option
@@ -31,6 +30,7 @@ from accord.cli.errors import EXIT_INTERRUPTED, EXIT_USAGE, CliError, print_erro
 from accord.cli.options import DEFAULT_RECONNECT_SECONDS, Quiet, Reconnect, Token, Url
 from accord.cli.progress import ProgressDisplay, ProgressState, create_progress_display
 from accord.cli.task_options import TaskOptions, with_task_options
+from accord.cli.terminal import ProgramOutput
 from accord.cli.user.batch import default_batch_name
 from accord.cli.user.batch_params import batch_level_fields, build_template, names_file
 from accord.cli.user.download import (
@@ -45,7 +45,9 @@ from accord.client.batch_watcher import BatchWatcher
 from accord.client.json_values import to_json_value
 from accord.client.model import STEP_FAILURE_STATUSES, UNFINISHED_STATUSES
 from accord.core.lifecycle.admission import normalize_path
+from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, strip_top_directory
+from accord.core.model.shell_values import Placeholder, fill_script
 from accord.ports.clock import Clock
 from accord.system.clock import SystemClock
 
@@ -184,6 +186,11 @@ def map_(
     task = build_base_task(command, options)
     source = ArgumentReader(explicit_arguments)
 
+    # Refuse an argument before any job runs. Those from stdin are checked as they arrive.
+    build_task = task_builder(command, task)
+    for number, argument in enumerate(explicit_arguments or (), 1):
+        build_task(MapJob(number=number, argument=argument))
+
     with connect(url, token) as client:
         wait_through_outages(client, reconnect)
         batch_fields = resolve_dependency_ids(client, batch_level_fields(options))
@@ -251,10 +258,14 @@ def task_builder(command: str, task: Mapping[str, Any]) -> Callable[[MapJob], di
     """Return a function that builds a job's task, by filling in the command or passing the argument."""
     step = task.get("execute", {})
     if step.get("command") == command:
-        return lambda job: {
-            **task,
-            "execute": {**step, "command": expand_placeholders(command, job)},
-        }
+
+        def fill_command(job: MapJob) -> dict[str, Any]:
+            script, variables = expand_placeholders(command, job)
+            env = {"env": {**step.get("env", {}), **variables}} if variables else {}
+            return {**task, "execute": {**step, "command": script, **env}}
+
+        return fill_command
+
     args = step.get("args", ())
     return lambda job: {
         **task,
@@ -262,26 +273,32 @@ def task_builder(command: str, task: Mapping[str, Any]) -> Callable[[MapJob], di
     }
 
 
-def expand_placeholders(command: str, job: MapJob) -> str:
+def expand_placeholders(command: str, job: MapJob) -> tuple[str, dict[str, str]]:
     """Substitute the job into the command's placeholders. If there are none, append the argument.
 
-    >>> expand_placeholders("convert {} {.}.png", MapJob(number=1, argument="a.b/c.jpg"))
-    'convert a.b/c.jpg a.b/c.png'
+    Returns the script and its environment variables. Raises CliError if the argument would become code.
 
-    >>> expand_placeholders("wc -c {} > {#}", MapJob(number=3, argument="a b"))
-    "wc -c 'a b' > 3"
+    >>> expand_placeholders("convert {} {.}.png > {#}", MapJob(number=3, argument="a.b/c.jpg"))
+    ('convert a.b/c.jpg a.b/c.png > 3', {})
     >>> expand_placeholders("echo", MapJob(number=1, argument="$HOME"))
-    "echo '$HOME'"
+    ('echo "${ACCORD_VALUE_ARGUMENT}"', {'ACCORD_VALUE_ARGUMENT': '$HOME'})
     """
     argument = argument_in_sandbox(job.argument)
     values = {
-        "{}": shlex.quote(argument),
-        "{.}": shlex.quote(os.path.splitext(argument)[0]),  # noqa: PTH122  # may not be a path
-        "{#}": str(job.number),
+        "{}": ("ARGUMENT", argument),
+        "{.}": ("STEM", os.path.splitext(argument)[0]),  # noqa: PTH122  # may not be a path
+        "{#}": ("NUMBER", str(job.number)),
     }
-    if not _PLACEHOLDER_PATTERN.search(command):
-        return f"{command} {values['{}']}"
-    return _PLACEHOLDER_PATTERN.sub(lambda match: values[match[0]], command)
+    script = command if _PLACEHOLDER_PATTERN.search(command) else f"{command} {{}}"
+
+    placeholders = []
+    for match in _PLACEHOLDER_PATTERN.finditer(script):
+        name, text = values[match[0]]
+        placeholders.append(Placeholder(span=match.span(), text=text, name=name))
+    try:
+        return fill_script(script, placeholders)
+    except Invalid as error:
+        raise CliError(error.message, EXIT_OTHER_ERROR) from error
 
 
 def argument_in_sandbox(argument: str) -> str:
@@ -518,17 +535,20 @@ class JobOutputWriter:
         self._warned_no_files = False
 
     def write(self, finished: FinishedJob) -> None:
-        """Print a job's output byte for byte, and the reason if it did not exit normally."""
+        """Print a job's output, and the reason if it did not exit normally."""
         task = self._client.get(finished.task_id)
-        streams = [("stdout", sys.stdout.buffer), ("stderr", sys.stderr.buffer)]
+        stdout = ProgramOutput("stdout", keeps_styles=True)
+        stderr = ProgramOutput("stderr", keeps_styles=True)
+        streams = [("stdout", stdout), ("stderr", stderr)]
         if task.status == "compile_failed":
-            streams = [(name, sys.stderr.buffer) for name in ("compile_stdout", "compile_stderr")]
+            streams = [("compile_stdout", stderr), ("compile_stderr", stderr)]
         for name, destination in streams:
             data = self._stream_bytes(task, name)
             if data:
                 self._write_bytes(
                     tag_lines(data, finished.job.argument) if self._tag else data, destination
                 )
+
         if self._save_outputs is not None:
             self._save_files(self._save_outputs, task, finished.job.number)
         if not task.ok:
@@ -549,12 +569,11 @@ class JobOutputWriter:
                     f"job {job_number} wrote no file that matches --output-files. {_RECURSIVE_GLOB_HINT}"
                 )
 
-    def _write_bytes(self, data: bytes, destination: BinaryIO) -> None:
+    def _write_bytes(self, data: bytes, destination: ProgramOutput) -> None:
         with self._progress.suspended(
-            partial_line=destination.isatty() and not data.endswith(b"\n")
+            partial_line=destination.is_terminal and not data.endswith(b"\n")
         ):
-            destination.write(data)
-            destination.flush()
+            destination.write(data, is_last=True)
 
     def _stream_bytes(self, task: Task, stream: str) -> bytes:
         """Return the exact bytes of a stream, downloading them if the task's copy is truncated or not

@@ -34,6 +34,7 @@ from accord.cli.options import (
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.cli.task_fields import merge_fields
 from accord.cli.task_options import TaskOptions, with_task_options
+from accord.cli.terminal import ProgramOutput
 from accord.cli.user.download import (
     Force,
     OutputDirectory,
@@ -471,7 +472,11 @@ def read_file_or_stdin(file: str) -> bytes:
 class OutputWriter:
     """Writes each byte of a task's stdout and stderr to this process's, once and in order."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, keeps_styles: bool = True) -> None:
+        self._destinations = {
+            "stdout": ProgramOutput("stdout", keeps_styles=keeps_styles),
+            "stderr": ProgramOutput("stderr", keeps_styles=keeps_styles),
+        }
         self._bytes_written = {"stdout": 0, "stderr": 0}
         self._attempt: int | None = None
 
@@ -496,23 +501,20 @@ class OutputWriter:
         """Write the rest from a done task's result, because live output may lag or have gaps."""
         if task.verdict is not None and task.status != "compile_failed":
             for stream, written in self._bytes_written.items():
-                self._append(stream, files.file(task.id, stream, written))
+                self._append(stream, files.file(task.id, stream, written), is_last=True)
 
-    def _append(self, stream: str, data: bytes) -> None:
-        if data:
-            destination = sys.stdout.buffer if stream == "stdout" else sys.stderr.buffer
-            destination.write(data)
-            destination.flush()
-            self._bytes_written[stream] += len(data)
+    def _append(self, stream: str, data: bytes, *, is_last: bool = False) -> None:
+        self._destinations[stream].write(data, is_last=is_last)
+        self._bytes_written[stream] += len(data)
 
 
 class OutputStreamer:
     """Copies a task's stdout and stderr from a server to this process's, as they arrive."""
 
-    def __init__(self, client: Client, task_id: str) -> None:
+    def __init__(self, client: Client, task_id: str, *, keeps_styles: bool = True) -> None:
         self._client = client
         self._task_id = task_id
-        self._writer = OutputWriter()
+        self._writer = OutputWriter(keeps_styles=keeps_styles)
 
     def copy_available(self) -> None:
         """Copy the output produced so far."""
@@ -638,9 +640,9 @@ def exit_code_of(task: Task) -> int:
 
 
 def _print_compiler_output(task: Task, files: TaskFiles) -> None:
+    stderr = ProgramOutput("stderr", keeps_styles=True)
     for stream in ("compile_stdout", "compile_stderr"):
-        sys.stderr.buffer.write(files.file(task.id, stream))
-    sys.stderr.buffer.flush()
+        stderr.write(files.file(task.id, stream), is_last=True)
 
 
 def _describe_exceeded_limit(task: Task) -> str:

@@ -31,6 +31,7 @@ from accord.cli.output import (
     print_table,
 )
 from accord.cli.task_options import TaskOptions, with_task_options
+from accord.cli.terminal import escape_controls
 from accord.cli.user.run import (
     OutputStreamer,
     ProgramArguments,
@@ -251,9 +252,12 @@ def logs(
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Print the output of a task."""
+    """Print the output of a task.
+
+    On a terminal, control characters are escaped. A file or pipe gets the exact bytes.
+    """
     with connect(url, token) as client:
-        streamer = OutputStreamer(client, task_id)
+        streamer = OutputStreamer(client, task_id, keeps_styles=False)
         if follow or client.get(task_id).done:
             streamer.copy_until_done()
         else:
@@ -284,7 +288,7 @@ def print_cases(task: Task) -> None:
         )
         print(f"{len(task.cases)} of {task.case_count} cases{rest}.")
     if task.problem and task.feedback and not any(case.feedback for case in task.cases):
-        print(task.feedback.message)
+        print(escape_controls(task.feedback.message))
 
 
 def _case_row(case: Case) -> tuple[object, ...]:

@@ -65,7 +65,7 @@ class FilePath(TaskPath):
 
     name: str = Field(
         description="source, source/PATH, data, stdin, expected, cases/N/stdin, cases/N/expected, "
-        "stdout, stderr, compile_stdout, compile_stderr or outputs/PATH"
+        "stdout, stderr, compile_stdout, compile_stderr, outputs/PATH, or outputs for a zip file of all"
     )
 
 
@@ -166,7 +166,9 @@ def _find_download(task: Task, name: str, replica_number: int | None) -> Downloa
     if (case_file := _case_pack_download(task, name)) is not None:
         return case_file
     if name == "source" and task.spec.source and task.spec.source.files:
-        return _zip_download({n: c for n, c in files.items() if n.startswith("source/")})
+        return _zip_download(name, files)
+    if name == "outputs" and any(other.startswith("outputs/") for other in files):
+        return _zip_download(name, files)
     if name in _STREAM_NAMES and not is_done(task):
         raise NotDone(f"{name} is available when the task is done. Follow its events until then.")
     if name in _STREAM_NAMES and replica_number is None and task.canonical is None:
@@ -213,12 +215,14 @@ def _case_pack_download(task: Task, name: str) -> Download | None:
     )
 
 
-def _zip_download(files: dict[str, Content]) -> Download:
-    """Zip source files into a temporary file.
+def _zip_download(directory: str, task_files: dict[str, Content]) -> Download:
+    """Zip a task's files in ``directory`` into a temporary file.
 
     Raises TooLarge if their total size exceeds the body size limit. That is possible because many names
     can refer to the same large blob.
     """
+    prefix = f"{directory}/"
+    files = {name: content for name, content in task_files.items() if name.startswith(prefix)}
     max_bytes = current_services().settings.gateway.max_body_bytes
     if sum(content.size for content in files.values()) > max_bytes:
         raise TooLarge(
@@ -231,7 +235,7 @@ def _zip_download(files: dict[str, Content]) -> Download:
         file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # the stack closes it
         with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as archive:
             for name, content in files.items():
-                entry = zipfile.ZipInfo(name.removeprefix("source/"), _ZIP_TIMESTAMP)
+                entry = zipfile.ZipInfo(name.removeprefix(prefix), _ZIP_TIMESTAMP)
                 entry.compress_type = zipfile.ZIP_DEFLATED
                 entry.external_attr = 0o644 << 16
                 with archive.open(entry, "w") as target:
@@ -240,7 +244,7 @@ def _zip_download(files: dict[str, Content]) -> Download:
 
         etag = "-".join(sorted(c.digest[:12] for c in files.values()))[:200]
         return Download(
-            name="source.zip",
+            name=f"{directory}.zip",
             size=file.seek(0, 2),
             etag=etag,
             read=_make_read_at(file),

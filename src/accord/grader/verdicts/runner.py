@@ -297,7 +297,8 @@ class TaskRunner:
             self._warn(
                 f"{name}: {describe_reruns_with_link(batch.ran_again, server_url, batch.id)}"
             )
-        lines = {line["index"]: line for line in self.client.batch_results(batch.id)}
+        results = self.client.batch_results(batch.id, preview=True)
+        lines = {line["index"]: line for line in results}
         if batch.counts.get("cancelled"):
             raise NoVerdict(f"Someone has cancelled a task of the batch {batch.id}.")
         # A batch that expires while it is read lacks some lines.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import io
+import zipfile
 from typing import Any
 
 from accord.core.model.ids import Digest
@@ -84,3 +86,13 @@ def test_a_reduce_task_that_cannot_get_all_results_fails_and_is_not_retried(site
     assert "half of its limits.disk" in get_json(site, task_path)["replicas"][0]["message"]
     for changes in (None, {"limits": {"disk": "1G"}}):
         assert "submit the batch again" in site.post(f"{task_path}/retry", json=changes).text
+
+
+def test_all_output_files_can_be_downloaded_at_once(site: Site) -> None:
+    task = site.submit(execute={"command": "true"})
+    files = {"a/b": inline_content(b"1"), "c": inline_content(b"")}
+    site.executor.finish(site.executor.take(), make_result(output_files=files))
+    assert get_json(site, f"{task['links']['self']}?wait=30")["done"]
+
+    archive = zipfile.ZipFile(io.BytesIO(site.get(f"{task['links']['files']}/outputs").data))
+    assert {name: archive.read(name) for name in archive.namelist()} == {"a/b": b"1", "c": b""}

@@ -16,7 +16,6 @@ from accord.apps.problems.cli_options import format_time
 from accord.apps.problems.cli_warnings import warn_about_outdated
 from accord.apps.problems.model.roster import (
     decode_roster,
-    escape_formulas,
     extract_user_names,
     parse_roster,
 )
@@ -24,9 +23,11 @@ from accord.cli.connection import connect, print_progress
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url, parse_whole_minutes, without_none
 from accord.cli.output import print_fields, print_json, print_json_or_table, print_table
+from accord.cli.terminal import ProgramOutput
 from accord.client import Client
 from accord.client.options import ContestOptions
 from accord.client.responses import Scoreboard
+from accord.core.model.spreadsheets import format_csv
 from accord.core.model.units import pluralize
 
 _ROSTER_SUFFIXES = (".csv", ".tsv", ".txt", ".xls", ".xlsx", ".ods")
@@ -188,7 +189,7 @@ def add(
     issued = {person["listed_as"]: person for person in added if person["token"]}
     token_rows: list[dict[str, Any]] = [
         {
-            **{escape_formulas(column): escape_formulas(cell) for column, cell in row.items()},
+            **row,
             **{k: v for k, v in issued[user].items() if k != "listed_as"},
         }
         for row, user in zip(rows, students, strict=True)
@@ -203,19 +204,20 @@ def add(
 
 def _write_tokens(rows: Sequence[Mapping[str, str | None]], output: Path | None) -> None:
     """Print the roster rows with their tokens as CSV, or write them to a new file with mode 0600."""
-    text = io.StringIO()
-    writer = csv.DictWriter(
-        text, {column: None for row in rows for column in row}, lineterminator="\n", restval=""
-    )
-    writer.writeheader()
-    writer.writerows(rows)
+    columns = dict.fromkeys(column for row in rows for column in row)
+    table = format_csv([columns, *([row.get(column) for column in columns] for row in rows)])
     if output is None:
-        print(text.getvalue(), end="")
+        _print_csv(table)
         return
     with os.fdopen(
         os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8"
     ) as file:
-        file.write(text.getvalue())
+        file.write(table)
+
+
+def _print_csv(table: str) -> None:
+    """Print CSV that has names which students have chosen."""
+    ProgramOutput("stdout", keeps_styles=False).write(table.encode(), is_last=True)
 
 
 @member_app.command(name="list")
@@ -423,7 +425,7 @@ def scores(
             return
         table = client.course_scores_csv(name, problem, section)
     if as_csv:
-        print(table, end="")
+        _print_csv(table)
         return
     header, *rows = csv.reader(io.StringIO(table))
     # Hide detail columns such as "hw1 submitted", which are those with a space in the heading.

@@ -39,14 +39,6 @@ _SPELLINGS = str.maketrans(
     | {"'": "", "\u2019": "", ",": " ", "+": "-"}
 )
 """Letters that Unicode does not decompose, and punctuation that user names cannot have."""
-_FORMULA_START_PATTERN = re.compile(
-    r"""(?:^|(?<=[;\t\r\n]))(?=[ "]{0,20}(?:[=@]|[+-](?![\d .e+-]{0,40}$)))"""
-)
-"""Matches where a spreadsheet would begin a formula.
-
-Signed numbers are harmless. A formula can also begin after a semicolon or a line break: in many
-locales a spreadsheet splits at semicolons, and so ignores the quoting of a comma-separated file.
-"""
 
 
 class Profile(msgspec.Struct, frozen=True, array_like=True):
@@ -241,14 +233,3 @@ def _normalize_user_name(text: str, number: int) -> UserName:
             f"Person {number} is listed as {text[:100]!r}, which makes no user name. Add a column 'user' "
             "with letters, digits or . _ @ -"
         ) from error
-
-
-def escape_formulas(cell: str) -> str:
-    """Return a CSV cell in which a spreadsheet finds no formula.
-
-    Cells are untrusted, because students may have chosen their own names.
-
-    >>> [escape_formulas(cell) for cell in ("=A1", "a;@b", "-1.5")]
-    ["'=A1", "a;'@b", '-1.5']
-    """
-    return _FORMULA_START_PATTERN.sub("'", cell)

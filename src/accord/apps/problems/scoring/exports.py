@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import csv
 import datetime
 import io
 import re
@@ -14,7 +13,7 @@ import msgspec
 from accord.apps.problems.model.contest import ContestBoard, ContestCell
 from accord.apps.problems.model.deadlines import Adjustment, Adjustments
 from accord.apps.problems.model.problem import restore_source_name
-from accord.apps.problems.model.roster import Profile, Roster, escape_formulas
+from accord.apps.problems.model.roster import Profile, Roster
 from accord.apps.problems.model.scoreboard import Scoreboard, Verdicts
 from accord.apps.problems.model.scores import Score
 from accord.apps.problems.model.submissions import Submission, reveal_status
@@ -24,6 +23,7 @@ from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.ids import TaskId, UserName
 from accord.core.model.result import Content, Verdict
 from accord.core.model.spec import Source
+from accord.core.model.spreadsheets import format_csv
 from accord.core.model.task import Task
 
 _UNSAFE_NAME_PATTERN = re.compile(r"[\\:]|[. ](?=/|$)")
@@ -174,16 +174,7 @@ def _with_roster(roster: Roster, header: Row, rows: Mapping[UserName, Row]) -> s
         for user, row in rows.items()
     )
     header = [*header, *(_PROFILE_COLUMNS if has_profiles else ())]
-    return _to_csv([(*(roster.columns[index] for index in kept), "user", *header), *lines])
-
-
-def _to_csv(lines: Iterable[Row]) -> str:
-    """Return CSV, with cells escaped so that a spreadsheet does not evaluate them as formulas."""
-    text = io.StringIO()
-    csv.writer(text, lineterminator="\n").writerows(
-        [escape_formulas(c) if isinstance(c, str) else c for c in line] for line in lines
-    )
-    return text.getvalue()
+    return format_csv([(*(roster.columns[index] for index in kept), "user", *header), *lines])
 
 
 def _format_number(number: float | None) -> str:
@@ -289,7 +280,7 @@ def zip_submissions(
             )
             yield pipe.drain()
 
-        archive.writestr(_make_entry("submissions.csv", 0, 0), _to_csv(table))
+        archive.writestr(_make_entry("submissions.csv", 0, 0), format_csv(table))
     yield pipe.drain()
 
 

@@ -10,11 +10,11 @@ import pytest
 
 from accord.apps.problems.model.roster import (
     decode_roster,
-    escape_formulas,
     extract_user_names,
     parse_roster,
 )
 from accord.core.model.errors import Invalid
+from accord.core.model.spreadsheets import escape_formulas
 
 
 @pytest.mark.parametrize(
