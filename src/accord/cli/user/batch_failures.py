@@ -39,6 +39,10 @@ def describe_failures(client: Client, batch: Batch) -> Iterator[str]:
             detail = f": {message}" if message else ""
             yield f"{len(group)}{sample_note} {cause} (such as {task.id}){detail}"
 
+    if batch.reduce_task and batch.reduce_status not in {*UNFINISHED_STATUSES, "", "success"}:
+        with suppress(NotFound):
+            yield f"reduce task {batch.reduce_task}: {client.explain(batch.reduce_task)}"
+
 
 def _describe_ending(task: Task) -> str:
     if task.limit:

@@ -21,7 +21,7 @@ from typer import Option
 from accord.cli.connection import connect, find_task_or_batch
 from accord.cli.errors import EXIT_USAGE, CliError, print_error
 from accord.cli.options import TaskOrBatchId, Token, Url
-from accord.client import Batch, Client, Task, TooLarge
+from accord.client import Batch, Client, Task, Unavailable
 from accord.core.model.units import pluralize
 
 _OUTPUT_FILES_HINT = "Name them when you submit: --output-files '*.csv'."
@@ -207,6 +207,7 @@ def _download_files(
 def _open_outputs(client: TaskFiles, task_id: str, count: int) -> Callable[[str], bytes]:
     """Return a function that reads an output file by its path, for ``count`` calls."""
     if count > _MAX_SINGLE_DOWNLOADS and isinstance(client, Client):
-        with suppress(TooLarge):
+        # The archive breaks off at a damaged file. Single requests then get the others, and its error.
+        with suppress(Unavailable, zipfile.BadZipFile):
             return zipfile.ZipFile(io.BytesIO(client.file(task_id, "outputs"))).read
     return lambda path: client.file(task_id, f"outputs/{path}")

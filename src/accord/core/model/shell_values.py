@@ -74,7 +74,7 @@ def fill_script(script: str, placeholders: Sequence[Placeholder]) -> tuple[str, 
     """
     spans = tuple(placeholder.span for placeholder in placeholders)
     variables = {}
-    parts = []
+    parts: list[str] = []
     position = 0
     for index, placeholder in enumerate(placeholders):
         start, end = placeholder.span

@@ -13,7 +13,7 @@ from typing import IO
 from urllib.parse import quote
 
 import msgspec
-from flask import Response, request
+from flask import Response, request, stream_with_context
 from flask_openapi3.types import ResponseDict
 from pydantic import BaseModel, Field
 from werkzeug.datastructures import ContentRange
@@ -37,8 +37,9 @@ from accord.gateway.api.responses import (
 from accord.gateway.api.tasks import TaskPath, get_task
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import api_blueprint
-from accord.gateway.http.fairness import run_in_thread
+from accord.gateway.http.fairness import run_in_thread, yield_to_others
 from accord.gateway.http.parsing import QueryModel
+from accord.system.zip_stream import stream_zip
 
 _CHUNK_BYTES = 256 * 1024
 _ZIP_TIMESTAMP = (1980, 1, 1, 0, 0, 0)
@@ -110,7 +111,30 @@ def list_files(path: TaskPath, query: FileQuery) -> Response:
 def download_file(path: FilePath, query: FileQuery) -> Response:
     """Download a file, or a byte range of it."""
     task = get_task(path.task_id).task
+    if path.name == "outputs":
+        return _stream_outputs(files_of(task, query.replica))
     return download_response(_find_download(task, path.name, query.replica))
+
+
+def _stream_outputs(files: dict[str, Content]) -> Response:
+    """Respond with a zip file of the output files. It is streamed, because thousands take a while."""
+    services = current_services()
+
+    def read(content: Content) -> Iterator[bytes]:
+        yield_to_others()
+        return iter_chunks(partial(read_content, services.judicator, content), 0, content.size)
+
+    entries = (
+        (name.removeprefix("outputs/"), read(content))
+        for name, content in files.items()
+        if name.startswith("outputs/")
+    )
+    slot = services.acquire_request_slot(current_caller().user)
+    body = stream_with_context(stream_zip(entries, compress=False))
+    response = Response(body, content_type="application/zip")
+    response.headers["Content-Disposition"] = "attachment; filename=outputs.zip"
+    response.call_on_close(slot.close)
+    return response
 
 
 def files_of(task: Task, replica_number: int | None) -> dict[str, Content]:
@@ -166,9 +190,7 @@ def _find_download(task: Task, name: str, replica_number: int | None) -> Downloa
     if (case_file := _case_pack_download(task, name)) is not None:
         return case_file
     if name == "source" and task.spec.source and task.spec.source.files:
-        return _zip_download(name, files)
-    if name == "outputs" and any(other.startswith("outputs/") for other in files):
-        return _zip_download(name, files)
+        return _zip_download({n: c for n, c in files.items() if n.startswith("source/")})
     if name in _STREAM_NAMES and not is_done(task):
         raise NotDone(f"{name} is available when the task is done. Follow its events until then.")
     if name in _STREAM_NAMES and replica_number is None and task.canonical is None:
@@ -215,14 +237,12 @@ def _case_pack_download(task: Task, name: str) -> Download | None:
     )
 
 
-def _zip_download(directory: str, task_files: dict[str, Content]) -> Download:
-    """Zip a task's files in ``directory`` into a temporary file.
+def _zip_download(files: dict[str, Content]) -> Download:
+    """Zip source files into a temporary file.
 
     Raises TooLarge if their total size exceeds the body size limit. That is possible because many names
     can refer to the same large blob.
     """
-    prefix = f"{directory}/"
-    files = {name: content for name, content in task_files.items() if name.startswith(prefix)}
     max_bytes = current_services().settings.gateway.max_body_bytes
     if sum(content.size for content in files.values()) > max_bytes:
         raise TooLarge(
@@ -235,7 +255,7 @@ def _zip_download(directory: str, task_files: dict[str, Content]) -> Download:
         file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # the stack closes it
         with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as archive:
             for name, content in files.items():
-                entry = zipfile.ZipInfo(name.removeprefix(prefix), _ZIP_TIMESTAMP)
+                entry = zipfile.ZipInfo(name.removeprefix("source/"), _ZIP_TIMESTAMP)
                 entry.compress_type = zipfile.ZIP_DEFLATED
                 entry.external_attr = 0o644 << 16
                 with archive.open(entry, "w") as target:
@@ -244,7 +264,7 @@ def _zip_download(directory: str, task_files: dict[str, Content]) -> Download:
 
         etag = "-".join(sorted(c.digest[:12] for c in files.values()))[:200]
         return Download(
-            name=f"{directory}.zip",
+            name="source.zip",
             size=file.seek(0, 2),
             etag=etag,
             read=_make_read_at(file),

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import codecs
-import io
 import re
-import zipfile
 from collections.abc import Generator, Iterator
 
 import msgspec
@@ -21,6 +19,7 @@ from accord.core.model.units import format_size
 from accord.judicator.handlers.result_export import encode_record, read_content, result_record
 from accord.ports.blobs import BlobStore
 from accord.ports.store import BatchStore
+from accord.system.zip_stream import stream_zip
 
 MAX_ARCHIVE_BYTES = 512 << 20
 """The most bytes before compression. By default, an executor unpacks no more."""
@@ -31,30 +30,8 @@ MAX_PATH_DEPTH = 30
 adds two (``files/INDEX/``).
 """
 TASK_PAGE_SIZE = 100
-_ZIP_EPOCH = (1980, 1, 1, 0, 0, 0)
-"""The earliest time that a zip file can hold. A fixed time makes the archive reproducible."""
 _ESCAPED_BYTE = re.compile("[\udc80-\udcff]")
 _DOWNLOAD_HINT = "Or combine them on your own machine: accord batch results, and accord get."
-
-
-class _WriteBuffer(io.RawIOBase):
-    """A write-only file that is emptied as it fills, so that a zip file can be streamed."""
-
-    def __init__(self) -> None:
-        self._chunks: list[bytes] = []
-
-    def writable(self) -> bool:
-        return True
-
-    def write(self, data: object) -> int:
-        chunk = bytes(data)  # type: ignore[call-overload]  # the base class accepts any buffer
-        self._chunks.append(chunk)
-        return len(chunk)
-
-    def drain(self) -> bytes:
-        """Return what was written since the last call."""
-        chunks, self._chunks = self._chunks, []
-        return b"".join(chunks)
 
 
 class ResultsArchive:
@@ -71,16 +48,8 @@ class ResultsArchive:
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the zip file, once. Raises Invalid, with a message for the user, if it cannot be whole."""
-        buffer = _WriteBuffer()
-        with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
-            for name, chunks in self._iter_entries():
-                with archive.open(_zip_entry(name), "w") as entry:
-                    for chunk in chunks:
-                        self._count_bytes(len(chunk))
-                        entry.write(chunk)
-                        if compressed := buffer.drain():
-                            yield compressed
-        yield buffer.drain()
+        entries = ((name, map(self._count_bytes, chunks)) for name, chunks in self._iter_entries())
+        return stream_zip(entries, compress=True)
 
     def _iter_entries(self) -> Iterator[tuple[str, Iterator[bytes]]]:
         yield (
@@ -128,10 +97,10 @@ class ResultsArchive:
         self._files[name] = task_id, content
         return name
 
-    def _count_bytes(self, size: int) -> None:
-        self._size += size
+    def _count_bytes(self, chunk: bytes) -> bytes:
+        self._size += len(chunk)
         if self._size <= self._max_bytes:
-            return
+            return chunk
 
         if self._max_bytes < MAX_ARCHIVE_BYTES:
             remedy = "That is half of its limits.disk, so submit the batch again with a larger one."
@@ -187,10 +156,3 @@ def _check_extractable(task_id: TaskId, path: str) -> None:
             f"The output file {path[:200]!r} of task {task_id} cannot be passed to a reduce task. Use no "
             f"backslash, at most {MAX_PATH_DEPTH} levels, and at most 255 bytes for each."
         )
-
-
-def _zip_entry(name: str) -> zipfile.ZipInfo:
-    entry = zipfile.ZipInfo(name, _ZIP_EPOCH)
-    entry.compress_type = zipfile.ZIP_DEFLATED
-    entry.external_attr = 0o644 << 16
-    return entry

@@ -372,14 +372,14 @@ def test_a_run_with_too_many_files_is_no_success(bench):
     assert sorted(ended.output_files) == ["f0", "f1", "f2"]
     assert ended.dropped_output_files == ("f3", "f4")
     assert ended.verdict is Verdict.OUTPUT_LIMIT
-    assert "limit of 3 output files" in ended.feedback.message
+    assert "limit of 3 output files" in str(ended.feedback)
 
 
 def test_a_run_with_too_large_files_names_the_setting(bench):
     bench.provider.acts["/bin/echo"] = ScriptedProgram(files={"model": bytes((1 << 20) + 1)})
     ended = result(bench.run(outputs=("model",)))
     assert ended.verdict is Verdict.OUTPUT_LIMIT
-    assert "raise sandbox.max_output_bytes" in ended.feedback.message
+    assert "raise sandbox.max_output_bytes" in str(ended.feedback)
 
 
 def test_a_run_whose_paths_are_too_long_together_is_no_success(bench):
@@ -400,7 +400,7 @@ def test_the_test_case_whose_files_exceed_the_tasks_limit_fails(bench):
     ended = result(bench.run(outputs=("a", "b"), cases=(Case(), Case())))
     assert [case.verdict for case in ended.cases] == [Verdict.OK, Verdict.OUTPUT_LIMIT]
     assert (ended.verdict, ended.dropped_output_files) == (Verdict.OUTPUT_LIMIT, ("2/b",))
-    assert "limit of 3 output files" in ended.feedback.message
+    assert "limit of 3 output files" in str(ended.feedback)
 
 
 def test_outputs_of_a_program_that_failed_are_kept_too(bench):

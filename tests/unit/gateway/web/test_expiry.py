@@ -20,8 +20,8 @@ def read_lifetime(site: Site, document: dict[str, Any]) -> int | None:
 
 
 def test_only_a_task_with_a_ttl_has_a_date(site: Site) -> None:
-    for fields, days in (({}, None), ({"ttl": 3 * 86400}, 3)):
-        task = site.submit(execute={"command": "true"}, **fields)
+    for ttl, days in ((None, None), (3 * 86400, 3)):
+        task = site.submit(execute={"command": "true"}, ttl=ttl)
         site.executor.finish(site.executor.take(), make_result())
         assert get_json(site, f"{task['links']['self']}?wait=30")["done"]
         assert read_lifetime(site, task) == days

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import datetime
-import io
 import re
 import zipfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -25,6 +24,7 @@ from accord.core.model.result import Content, Verdict
 from accord.core.model.spec import Source
 from accord.core.model.spreadsheets import format_csv
 from accord.core.model.task import Task
+from accord.system.zip_stream import WriteBuffer
 
 _UNSAFE_NAME_PATTERN = re.compile(r"[\\:]|[. ](?=/|$)")
 """Matches the parts of a file name that are unsafe on Windows. Windows has more separators, and
@@ -192,21 +192,6 @@ def _to_utc(time: float) -> datetime.datetime:
 # -- submissions -----------------------------------------------------------------------------
 
 
-class _Pipe(io.RawIOBase):
-    """Collects what ``zipfile`` writes. It cannot seek, so the archive is written front to back."""
-
-    def __init__(self) -> None:
-        self._chunks: list[bytes] = []
-
-    def write(self, data: object) -> int:
-        self._chunks.append(chunk := bytes(data))  # type: ignore[call-overload]  # any buffer
-        return len(chunk)
-
-    def drain(self) -> bytes:
-        chunks, self._chunks = self._chunks, []
-        return b"".join(chunks)
-
-
 def zip_submissions(
     submissions: Iterable[tuple[str, Submission, bool]],
     get_task: Callable[[TaskId], Task],
@@ -217,7 +202,7 @@ def zip_submissions(
     Each submission comes with whether it counts. ``get_task`` and ``read`` may raise NotFound or Corrupt:
     the table then notes that. A student's own zip archive is included unopened.
     """
-    pipe = _Pipe()
+    pipe = WriteBuffer()
     numbers = dict[tuple[str, str], int]()
     table: list[Row] = [_SUBMISSION_COLUMNS]
     with zipfile.ZipFile(pipe, "w") as archive:
