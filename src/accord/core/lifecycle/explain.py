@@ -907,6 +907,8 @@ def _last_fault_note(task: Task) -> str:
         return ""
     latest = faulty[-1]
     message = latest.message or OUTCOME_LABELS[latest.outcome or Outcome.CLIENT_ERROR]
+    if latest.executor is None:  # the task was rejected before any attempt
+        return f"{message.rstrip('.')}."
     return f"Attempt {len(faulty)} failed on {latest.executor}: {message.rstrip('.')}."
 
 
