@@ -64,7 +64,7 @@ CONCURRENTLY := $(MAKE) --no-print-directory --silent --jobs 4 IS_CONCURRENT=yes
 ifndef IS_CONCURRENT
 .NOTPARALLEL:
 endif
-.PHONY: help setup installed runtime setup-dev bwrap programs run test-unit test-core test test-gate test-release coverage soak chaos lint format website editor docs dist bench deps-system debian-packages clean
+.PHONY: help setup installed runtime setup-dev bwrap programs run test-unit test-core test test-gate test-offline test-release coverage soak chaos lint format website editor docs dist bench deps-system debian-packages clean
 
 help: ## List the targets
 	@echo 'make TARGET, where TARGET is one of'
@@ -141,8 +141,12 @@ test-core: $(DEV) bwrap ## Run the suites of the default store and sandbox, and 
 test: lint bwrap ## Run lint, and the tests of test-unit and test-core
 	$(PYTEST) tests/unit $(CORE_TESTS)
 
-test-gate: $(DEV) $(VENV)/.clients programs $(EDITOR) ## Run the other integration and e2e tests, third-party clients and one cluster
-	$(PYTEST) tests/integration tests/e2e tests/system $(addprefix --deselect ,$(CORE_TESTS))
+test-gate: $(DEV) $(VENV)/.clients programs $(EDITOR) test-offline ## Run the other integration and e2e tests, third-party clients and one cluster
+	$(PYTEST) tests/integration tests/e2e tests/system -m 'not soak and not offline' $(addprefix --deselect ,$(CORE_TESTS))
+
+# Only the files with the marker are collected, which saves most of the time.
+test-offline: $(DEV) $(VENV)/.clients bwrap ## Run the tests that name outside hosts, in a network without a way out (as root)
+	$(PY) -m tests.support.offline $(PYTEST) -m offline $$(grep -rl --include='*.py' mark.offline tests/integration tests/e2e tests/system)
 
 # The training run on Kubernetes keeps all cores busy, so other tests would time out beside it.
 KUBERNETES_DIRS = $(filter kubernetes%,$(patsubst .,kubernetes,$(DIRS)))

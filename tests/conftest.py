@@ -65,8 +65,12 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Check a test's requirements before its fixtures start anything."""
-    from tests.support.requirements import require  # after register_assert_rewrite
+    # These are imported after register_assert_rewrite.
+    from tests.support.offline import is_offline
+    from tests.support.requirements import require
 
+    if item.get_closest_marker("offline") and not is_offline():
+        pytest.skip("This test needs a network without a way out. Run: make test-offline")
     for marker in item.iter_markers("requires"):
         require(*marker.args)
 

@@ -154,7 +154,7 @@ def test_errors_have_distinct_classes_and_name_the_field(client):
         client.submit("x", language="cobol")
     assert refused.value.field == "language"
     with pytest.raises(Invalid, match="not allowed"):
-        client.submit("x", language="python", on_finish="https://example.org")
+        client.submit("x", language="python", on_finish="https://localhost:1")
     with pytest.raises(Invalid, match="may not use the network") as refused:
         client.submit("x", language="python", network=True)
     assert refused.value.field == "network"

@@ -431,7 +431,7 @@ import socket
 server = socket.create_server(("127.0.0.1", 0))
 socket.create_connection(server.getsockname()).close()
 print(sorted(name for _, name in socket.if_nameindex()) if 0 else "loopback")
-try: socket.create_connection(("192.0.2.1", 80), timeout=2)
+try: socket.socket(type=socket.SOCK_DGRAM).connect(("192.0.2.1", 80))  # finds a route, and sends nothing
 except OSError as error: print(error.errno)
 """
     assert python(sandbox, program).out == b"loopback\n101\n"

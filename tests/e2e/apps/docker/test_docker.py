@@ -402,6 +402,7 @@ def test_a_start_that_the_harness_gives_up_is_named_with_the_setting(daemon, api
     assert "environment.pull_timeout" in report
 
 
+@pytest.mark.offline
 def test_a_container_that_was_refused_a_connection_is_named(daemon):
     output = daemon.run(f"{START}; docker exec box wget -q http://1.1.1.1/")
     assert "sandbox.allowed_hosts" in output

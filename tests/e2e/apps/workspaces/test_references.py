@@ -98,7 +98,7 @@ def test_a_workspace_keeps_its_digest_and_says_when_the_registry_has_lost_it(api
     [
         ("debian", NotFound, "Name an image with its tag"),
         (f"{NAME}:missing", NotFound, "does not exist, or it is private"),
-        ("ghcr.io/a/b", Invalid, "pulls no images from ghcr.io"),
+        ("localhost:1/a/b", Invalid, "pulls no images from localhost:1"),
     ],
 )
 def test_a_wrong_reference_is_explained(api, template, error, message):

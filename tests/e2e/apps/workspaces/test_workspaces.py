@@ -332,6 +332,7 @@ def test_a_command_runs_if_linux_takes_it_and_otherwise_fails_alone(create):
     assert workspace.wait(start(16, 15))[0] == "16 65536\n"
 
 
+@pytest.mark.offline
 @pytest.mark.requires("curl")
 def test_only_allowed_hosts_are_reached_and_only_on_request(client, create, mirror_port):
     def get(host: str) -> str:

@@ -24,6 +24,8 @@ from tests.integration.apps.workspaces.test_containers import (  # noqa: F401 - 
 from tests.integration.sandbox.test_egress import make_client_hello
 from tests.support.waiting import poll_until
 
+pytestmark = pytest.mark.offline
+
 IFF_NOARP = 0x80
 SITE_ADDRESS = "10.1.2.3"
 REQUEST = b"GET / HTTP/1.1\r\nHost: other.test\r\n\r\n"

@@ -125,14 +125,14 @@ def test_retries_stop_after_three_days(world: JudicatorHarness, receiver: Receiv
 def test_only_allowed_urls_are_accepted(world: JudicatorHarness, receiver: Receiver) -> None:
     origin = receiver.url.removesuffix("/hooks")
     for url in (
-        "https://example.org",
+        "https://localhost:1",
         origin,
         f"{origin}/hooksmith",
         f"{receiver.url}/../x",
         f"{receiver.url}/%2e%2e/x",
         receiver.url.replace("http:", "https:"),
         receiver.url.replace("//", "//user@"),
-        receiver.url.replace("127.0.0.1", "127.0.0.1\\@example.org"),
+        receiver.url.replace("127.0.0.1", "127.0.0.1\\@localhost"),
         "http://[",
         "",
     ):

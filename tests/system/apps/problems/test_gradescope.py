@@ -267,6 +267,7 @@ def test_a_zip_archive_is_unpacked_and_a_bad_one_is_refused(
     assert statuses == [("wrong_answer", 4), ("failed", None)]
 
 
+@pytest.mark.offline
 def test_the_network_is_off_unless_the_teacher_turns_it_on(
     school: School, teacher: Client, tmp_path: Path
 ) -> None:

@@ -180,7 +180,7 @@ def test_templates_are_built_on_an_image_from_a_registry(registry, tmp_path):
     with Sandbox.create("built") as box:
         assert box.commands.run(f"cat numbers /etc/mark {MARKER_PATH}").stdout == f"42\nb\n{MARKER}"
     with pytest.raises(e2b.BuildException, match="pulls no images"):
-        e2b.Template.build(e2b.Template().from_image("example.org/box"), "refused")
+        e2b.Template.build(e2b.Template().from_image("localhost:1/box"), "refused")
 
 
 def test_commands_run_as_the_user_of_the_image(server, token, registry, tmp_path):

@@ -498,7 +498,7 @@ VALID_TASK: dict[str, Any] = {"execute": {"command": "true"}}
             "after.directory",
         ),
         (VALID_TASK | {"on_finish": 1}, "on_finish"),
-        (VALID_TASK | {"on_finish": "https://a.org", "assimilate": "none"}, "on_finish"),
+        (VALID_TASK | {"on_finish": "https://localhost:1", "assimilate": "none"}, "on_finish"),
         ({"language": "cobol", "source": "x"}, "language"),
         ({"language": "python"}, "source"),
         ({"source": "x", "execute": {"command": "true"}}, "source"),
