@@ -17,7 +17,7 @@ import threading
 import tomllib
 import zipfile
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -31,7 +31,12 @@ from accord.boot.data_dir import DataLayout
 from accord.boot.signals import ShutdownSignalHandler
 from accord.boot.uwsgi import is_port_free
 from accord.cli.admin.launcher import Launcher, find_free_ports, temporary_server
-from accord.cli.admin.up import choose_isolation, explain_refused_landlock
+from accord.cli.admin.up import (
+    SessionToken,
+    admit_owner,
+    choose_isolation,
+    explain_refused_landlock,
+)
 from accord.cli.connection import load_settings, print_progress
 from accord.cli.errors import CliError, run_with_error_handling
 from accord.cli.local_sandbox import SandboxRefusal, check_sandbox
@@ -319,22 +324,25 @@ def examples(
     with (
         server.claim_data_dir(),
         ShutdownSignalHandler(on_first=request_stop, on_repeat=server.force_stop) as signals,
+        ExitStack() as stack,
     ):
         try:
             print_progress(f"Starting Accord in {server.layout.root}")
             server.settings = choose_isolation(load, backend)
             if reason := explain_refused_landlock(load, server.settings, backend):
                 raise _build_landlock_error(reason)
+            server.settings, session = stack.enter_context(admit_owner(server.settings))
             server.start()
             if stop_requested.is_set():
                 raise Exit(1)
-            server.register()
+            server.register(session.secret if session else None)
             if backend == LANDLOCK:
                 print_progress(server.layout.read_isolation_warning())
-            target = Server(server.url, os.environ.get("ACCORD_TOKEN", ""), backend, server.layout)
+            token = session.secret if session else os.environ.get("ACCORD_TOKEN", "")
+            target = Server(server.url, token, backend, server.layout)
             exit_code = _run_all(target, folder, loaded, stop_requested)
             if not stop_requested.is_set():
-                _keep_serving(server, stop_requested)
+                _keep_serving(server, session, stop_requested)
         finally:
             server.stop(drain=signals.is_planned_stop)
     raise Exit(exit_code)
@@ -754,9 +762,14 @@ def _print_pages(url: str, outcomes: Sequence[ExampleResult]) -> None:
         print(f"{outcome.name}: {url}{outcome.page}")
 
 
-def _keep_serving(server: Launcher, stop_requested: threading.Event) -> None:
+def _keep_serving(
+    server: Launcher, session: SessionToken | None, stop_requested: threading.Event
+) -> None:
     if sys.stdout.isatty() and sys.stdin.isatty():
-        print(f"\nThe website is at {server.url}\nPress Ctrl-C to stop it.", flush=True)
+        print(f"\nThe website is at {server.url}")
+        if session:
+            print(session.describe(server.url))
+        print("Press Ctrl-C to stop it.", flush=True)
         stop_requested.wait()
     else:
         print(

@@ -11,9 +11,9 @@ scrape_configs:
   - job_name: accord-gateway
     static_configs:
       - targets: ["127.0.0.1:7000"]
-    # Needed if gateways require tokens, and for judicators and executors that listen beyond loopback:
-    # authorization:
-    #   credentials_file: /etc/prometheus/accord-token
+    # A token with the role reader.
+    authorization: &token
+      credentials_file: /etc/prometheus/accord-token
   # It takes 10 s to notice a silent executor, so its alert cannot wait for the job above.
   - job_name: accord-problems
     scrape_interval: 2s
@@ -24,6 +24,8 @@ scrape_configs:
   - job_name: accord-judicator
     static_configs:
       - targets: ["127.0.0.1:7011"]
+    authorization: *token
   - job_name: accord-executor
     static_configs:
       - targets: ["127.0.0.1:7012"]
+    authorization: *token

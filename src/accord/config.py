@@ -372,7 +372,9 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     drain: float = 600.0
     """Seconds that accepted requests get to finish after that. The rest are cut off."""
     tokens: bool = False
-    """Require an API token. Always on if other machines can reach the gateway."""
+    """Require an API token also from root and the account that started the server. Always on if other
+    machines can reach the gateway.
+    """
     tls: bool = False
     """Serve HTTPS with a self-signed certificate. Browsers warn about it once."""
     certificate: str = ""
@@ -441,6 +443,11 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     def is_remote(self) -> bool:
         """True if other machines can reach the gateway, directly or through a reverse proxy."""
         return bool(self.external_url) or not is_loopback(self.host)
+
+    @property
+    def needs_tokens(self) -> bool:
+        """True if all requests must carry a token, even those of the account that started the server."""
+        return self.tokens or self.is_remote
 
     @property
     def max_streams(self) -> int:

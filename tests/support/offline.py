@@ -34,14 +34,15 @@ def main(command: list[str]) -> None:
     except PermissionError:
         if os.environ.get("CI"):
             raise
-        print("The tests with the marker offline need root, and are skipped.", file=sys.stderr)
+        sys.stderr.write("The tests with the marker offline need root, and are skipped.\n")
         return
 
     # Every address leads back to this namespace. Without a route, a test could not tell a sandbox that has
     # no network from one that shares ours.
     setup = "link set lo up\nroute add default dev lo\n"
     subprocess.run(["ip", "-batch", "-"], input=setup, text=True, check=True)
-    os.execvpe(command[0], command, {**os.environ, _NAMESPACE_VARIABLE: _identify_namespace()})
+    os.environ[_NAMESPACE_VARIABLE] = _identify_namespace()
+    os.execvp(command[0], command)  # noqa: S606  # no shell is needed
 
 
 if __name__ == "__main__":

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -40,6 +42,15 @@ def try_as_other_user(action: str, path: Path) -> str:
         extra_groups=[],
     )
     return completed.stdout.strip()
+
+
+def connect_as(uid: int, host: str, port: int) -> socket.socket:
+    """Return a TCP connection that belongs to an account, as if its program had made it. Needs root."""
+    connection = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
+    os.fchown(connection.fileno(), uid, -1)
+    connection.settimeout(60)
+    connection.connect((host, port))
+    return connection
 
 
 @contextmanager

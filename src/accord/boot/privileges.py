@@ -25,6 +25,7 @@ from accord.config import Settings, debug_service_settings, local_judicator_addr
 from accord.core.model.errors import Unavailable
 from accord.sandbox.uids import can_switch_uids
 from accord.system import logs
+from accord.system.peers import OWNER_UID_ENV_VAR
 from accord.tls.credentials import Credentials, node_directory, website_files
 
 UNPRIVILEGED_SERVICES = ("judicator", "gateway", "proxy")
@@ -133,6 +134,9 @@ def drop_root(service: str, settings: Settings) -> None:
         raise Unavailable(
             f"The {service} cannot give up root: {error}. Start Accord as an ordinary user."
         ) from error
+
+    # Root has started this server. Another one's sandboxes may have the uid that the service has now.
+    os.environ[OWNER_UID_ENV_VAR] = "0"
 
     # The gateway imports its code only now, and root's cache is out of reach.
     if service == "gateway":

@@ -45,7 +45,8 @@ def application() -> Any:
     from accord.entrypoints import settings as app_settings
     from accord.entrypoints.gateway_apps import APPS
     from accord.gateway.app import PortRouter, make_app
-    from accord.gateway.http.auth import needs_tokens
+    from accord.gateway.client_info import read_client_info
+    from accord.gateway.http.auth import IS_OTHER_ACCOUNT_KEY
     from accord.gateway.http.chunking import send_streams_in_chunks
     from accord.gateway.http.fairness import (
         IS_OVERLOADED_KEY,
@@ -65,7 +66,6 @@ def application() -> Any:
         accept_queue_length,
         is_disconnected,
         listening_sockets,
-        proxied_client_host,
         wait_writable,
     )
     from accord.rpc.discovery import connect
@@ -99,7 +99,7 @@ def application() -> Any:
     gc.set_threshold(50_000, 20, 100)
     gc.enable()
 
-    multi_user = needs_tokens(settings.gateway)
+    multi_user = settings.gateway.needs_tokens
     uses_proxy = settings.gateway.uses_proxy
     if multi_user:
         admission.accept_queue_length = partial(accept_queue_length, listening_sockets())
@@ -114,7 +114,8 @@ def application() -> Any:
         gevent.getcurrent().rawlink(lambda _: reaper.remove_request(open_request))
 
         credential = find_credential(environ)
-        host = (uses_proxy and proxied_client_host(fd)) or environ.get("REMOTE_ADDR", "")
+        client_info = read_client_info(fd, checks_account=not multi_user)
+        host = client_info.host or environ.get("REMOTE_ADDR", "")
         free_slot = None
         if multi_user:
             client = admission.identify_client(credential, host)
@@ -131,6 +132,7 @@ def application() -> Any:
 
         connection = {
             "REMOTE_ADDR": host,
+            IS_OTHER_ACCOUNT_KEY: not client_info.is_owner,
             ARRIVED_AT_KEY: arrived_at,
             IS_OVERLOADED_KEY: multi_user and free_slot is None,
             MARK_AUTHENTICATED_KEY: on_authenticated,

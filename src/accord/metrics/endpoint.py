@@ -22,6 +22,7 @@ from accord.core.model.user import Token, hash_token
 from accord.ports.clock import Clock
 from accord.system import logs
 from accord.system.clock import SystemClock
+from accord.system.peers import is_from_owner
 
 CONNECTION_TIMEOUT_SECONDS = 10.0
 """The time limit for a whole scrape. It is Prometheus's default scrape timeout."""
@@ -31,6 +32,7 @@ threads and file descriptors.
 """
 BIND_RETRY_SECONDS = 10.0
 TOKEN_CACHE_TTL_SECONDS = 30.0
+_IS_OWNER_KEY = "accord.is_owner"
 
 FindToken = Callable[[str], Token | None]
 """A function that returns the valid token with this SHA-256, or None. May raise AccordError."""
@@ -80,7 +82,9 @@ class TokenChecker:
 
 
 class MetricsEndpoint:
-    """Serves ``collectors`` and the process metrics. Unless ``host`` is loopback, it requires a token.
+    """Serves ``collectors`` and the process metrics.
+
+    It requires a token, except from the server's owner if ``host`` is loopback.
 
     Port 0 selects a free port. If the port is in use, the service runs without the endpoint until it is
     free. ``start`` and ``stop`` are idempotent.
@@ -100,7 +104,7 @@ class MetricsEndpoint:
         self._metrics_app: WSGIApplication = make_wsgi_app(registry)
         self._host = host
         self.port = port
-        self._tokens = None if is_loopback(host) else TokenChecker(find_token, clock)
+        self._tokens = TokenChecker(find_token, clock)
         self._clock = clock
         self._stopped = threading.Event()
         self._server: _Server | None = None
@@ -161,7 +165,7 @@ class MetricsEndpoint:
         """Return the status and message with which to reject a request, or None."""
         if environ["PATH_INFO"] != "/metrics":
             return "404 Not Found", "This port serves only /metrics."
-        if self._tokens is None:
+        if is_loopback(self._host) and environ[_IS_OWNER_KEY]:
             # Defends against DNS rebinding by a web page.
             if is_loopback(urlsplit(f"//{environ.get('HTTP_HOST', '')}").hostname or ""):
                 return None
@@ -181,7 +185,7 @@ class _Server(ThreadingWSGIServer):
     def __init__(self, host: str, port: int) -> None:
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._free_connections = threading.Semaphore(MAX_CONNECTIONS)
-        super().__init__((host, port), _QuietHandler)
+        super().__init__((host, port), _Handler)
 
     def server_bind(self) -> None:
         # The base class also does a reverse DNS lookup, which can stall the service's start.
@@ -207,7 +211,10 @@ class _Server(ThreadingWSGIServer):
             self._free_connections.release()
 
 
-class _QuietHandler(WSGIRequestHandler):
+class _Handler(WSGIRequestHandler):
+    def get_environ(self) -> WSGIEnvironment:
+        return super().get_environ() | {_IS_OWNER_KEY: is_from_owner(self.connection)}
+
     def log_message(self, *_: Any, **__: Any) -> None:
         """Do not write a line to standard error for each scrape."""
 

@@ -5,7 +5,8 @@ the executor: it accepts them, and opens its own connections to the remote hosts
 resolver through which a connection gets a host name.
 
 A connection must be allowed by two sets of rules: ``host_rules``, which is the administrator's
-setting ``sandbox.allowed_hosts``, and ``own_rules``, which further restricts one sandbox.
+setting ``sandbox.allowed_hosts``, and ``own_rules``, which further restricts one sandbox. No rule
+allows a port of Accord itself on this machine.
 
 Many sites can share one IP address, so a program could connect to an allowed name and then ask that
 server for a forbidden site. Unless the address itself is allowed, a connection must therefore carry either
@@ -36,6 +37,7 @@ from accord.core.model.network import HostRules, NetworkRules, is_network
 from accord.sandbox.cpu_throttle import CpuThrottle
 from accord.system import logs
 from accord.system.clock import SystemClock
+from accord.system.own_ports import is_own_port
 
 _MAX_CONNECTIONS = 64
 _SANDBOX_BYTES_PER_CONNECTION = 4 << 20
@@ -296,6 +298,10 @@ class EgressProxy:
 
         It gives up when the proxy is closed. Otherwise short tasks could pile up threads and descriptors.
         """
+        # The server would see the executor's account, and take the program for its owner.
+        if is_own_port(address, port):
+            raise PermissionError(errno.EACCES, f"port {port} belongs to Accord itself")
+
         with contextlib.ExitStack() as on_failure:
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
             upstream = on_failure.enter_context(socket.socket(family))

@@ -19,8 +19,6 @@ from accord.system.disk import open_replacement
 
 GATEWAY_SOCKET_NAME = "gateway.d/socket"
 """Where the gateway listens behind ``gateway.proxy``, relative to their shared working directory."""
-PROXY_PEER_PREFIX = b"\0accord/"
-"""The prefix of the socket name of each proxy connection to the gateway. The client's address follows it."""
 PROXY_KEY_PREFIX = "accord_proxy_"
 """The prefix of the idempotency keys that the proxy and ``accord mcp`` add to the requests that they
 forward. The original client does not know such a key, so it cannot send it again.

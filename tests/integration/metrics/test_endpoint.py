@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from http.client import HTTPConnection
 from typing import Any
 
 import httpx
@@ -21,6 +22,8 @@ from accord.metrics.counters import SampleCollector, create_histogram
 from accord.metrics.endpoint import TOKEN_CACHE_TTL_SECONDS, MetricsEndpoint, TokenChecker
 from accord.system.clock import SystemClock
 from tests.support.clock import FakeClock
+from tests.support.other_user import connect_as
+from tests.support.unprivileged import UID
 from tests.support.waiting import poll_until
 
 TOKEN = Token(
@@ -66,6 +69,16 @@ def test_prometheus_reads_the_samples_and_the_process() -> None:
     assert "accord_replica_run_seconds_sum 4001.5" in lines
     assert "_created" not in response.text
     assert any(line.startswith("process_cpu_seconds_total ") for line in lines)
+
+
+@pytest.mark.requires("root")
+@pytest.mark.parametrize(("token", "status"), [("", 401), ("wrong", 401), ("good", 200)])
+def test_another_account_needs_a_token_on_loopback(token: str, status: int) -> None:
+    with serving() as endpoint, closing(HTTPConnection("127.0.0.1", endpoint.port)) as connection:
+        connection.sock = connect_as(UID, "127.0.0.1", endpoint.port)
+        connection.request("GET", "/metrics", headers={"Authorization": f"Bearer {token}"})
+        with connection.getresponse() as response:
+            assert response.status == status
 
 
 def test_loopback_endpoint_rejects_dns_rebinding() -> None:

@@ -15,6 +15,7 @@ from accord.core.model.network import ALL_ADDRESSES, HostRules, NetworkRules
 from accord.sandbox.cpu_throttle import CpuThrottle
 from accord.sandbox.egress import EgressProxy, RelayLimits
 from accord.system.clock import SystemClock
+from accord.system.own_ports import mark_port
 from tests.support.clock import FakeClock
 
 ALIAS = "127.0.0.2"
@@ -32,7 +33,7 @@ class Network:
         self._stack = stack
         self._site = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         self._site.settimeout(30)
-        self._port = self._site.getsockname()[1]
+        self.port = self._site.getsockname()[1]
         self.refusals: queue.SimpleQueue[str] = queue.SimpleQueue()
 
         class AliasProxy(EgressProxy):
@@ -40,8 +41,8 @@ class Network:
                 return self._connect(host, client.getsockname()[1])
 
         self.proxy = AliasProxy(
-            socket.create_server((ALIAS, self._port)).detach(),
-            HostRules([f"{host}:{self._port}", "127.0.0.1"]),
+            socket.create_server((ALIAS, self.port)).detach(),
+            HostRules([f"{host}:{self.port}", "127.0.0.1"]),
             NetworkRules(),
             RelayLimits(CpuThrottle(clock or SystemClock()), max_connections),
             lambda refusal: self.refusals.put(str(refusal)),
@@ -52,7 +53,7 @@ class Network:
         client = self._stack.enter_context(socket.socket())
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer_bytes)
         client.settimeout(30)
-        client.connect((ALIAS, self._port))
+        client.connect((ALIAS, self.port))
         return client
 
     def has_waiting_connection(self, timeout_seconds: float) -> bool:
@@ -133,6 +134,19 @@ def test_a_tunnel_to_an_allowed_address_carries_any_protocol():
     with ExitStack() as stack:
         network = Network(stack, "127.0.0.1")
         assert network.deliver(b"SSH-2.0") == b"SSH-2.0"
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_an_allowed_port_is_refused_while_a_server_has_marked_it(host):
+    with ExitStack() as stack:
+        network = Network(stack, host)
+        with mark_port(network.port):
+            network.connect()
+            assert "belongs to Accord itself" in network.refusals.get(timeout=30)
+            assert not network.has_waiting_connection(0)
+
+        network.connect()
+        assert network.has_waiting_connection(30)
 
 
 def test_new_rules_cut_only_the_connections_that_they_deny(network):

@@ -60,9 +60,9 @@ def test_nothing_but_the_website_listens_for_others(running: RunningServer) -> N
         for connection in connections
         if connection.family == 1 and connection.laddr
     }
-    # Every account can reach an abstract name. Those that lock uids must accept no connection.
+    # Every account can reach an abstract name. Those that lock uids or mark ports accept no connection.
     for name in (path for path in paths if not path.startswith("/")):
-        assert name.startswith("@accord-uid/")
+        assert name.startswith(("@accord-uid/", "@accord-port/"))
         with socket.socket(socket.AF_UNIX) as client, pytest.raises(ConnectionRefusedError):
             client.connect(name.replace("@", "\0"))
 

@@ -12,7 +12,6 @@ from accord.gateway.http.auth import (
     Services,
     current_caller,
     current_services,
-    needs_tokens,
     request_secret,
 )
 
@@ -23,7 +22,7 @@ def has_permission(services: Services, source: str) -> bool:
     An empty source stands for the local user of a server without tokens.
     """
     if not source:
-        return not needs_tokens(services.settings.gateway)
+        return not services.settings.gateway.needs_tokens
     token = services.lookup_token(source)
     if token is None or not token.role.includes(Role.SUBMITTER):
         return False

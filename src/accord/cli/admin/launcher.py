@@ -9,7 +9,7 @@ import socket
 import sys
 import tempfile
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import (
     AbstractContextManager,
     ExitStack,
@@ -45,9 +45,12 @@ from accord.config import (
 )
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.user import LOCAL_USER, Role
+from accord.sandbox.uids import can_switch_uids, reserve_uids
 from accord.stores.directory import Ballast, check_not_lost
 from accord.system import logs
 from accord.system.clock import BackgroundLoop, SystemClock
+from accord.system.own_ports import mark_port
+from accord.system.peers import can_identify_owner
 
 if TYPE_CHECKING:
     from accord.boot.enrollment import NodeCertificateManager
@@ -119,6 +122,7 @@ class Launcher:
         copy_certificate = partial(privileges.copy_website_certificate, settings)
         self._certificate_copier = BackgroundLoop("website", copy_certificate, self._clock)
         self._registration = ExitStack()
+        self._port_marks = ExitStack()
 
     def _notify(self, message: str) -> None:
         with suppress(OSError):  # the terminal is gone, or the output goes to a full disk
@@ -278,7 +282,27 @@ class Launcher:
                 if privileges.should_drop_root(self.settings):
                     privileges.copy_website_certificate(self.settings)
                     self._certificate_copier.start()
+        self._mark_ports(service_names)
         services.write_configuration(self.settings, self.layout, service_names)
+
+    def _mark_ports(self, service_names: Sequence[str]) -> None:
+        """Keep sandboxes away from every port that the services are about to open. Raises CliError."""
+        settings = self.settings
+        ports = {port for _, port, _ in _required_ports(settings)} | {settings.node.probe_port}
+        if self.debug_url and (debug := debug_service_settings(settings.gateway)):
+            ports.add(debug.port)
+        if "judicator" in service_names:
+            ports.add(settings.judicator.metrics_port)
+        if "executor" in service_names:
+            ports.add(settings.executor.metrics_port)
+
+        for port in ports - {0}:
+            try:
+                self._port_marks.enter_context(mark_port(port))
+            except OSError as error:
+                raise CliError(
+                    f"Port {port} cannot be protected from sandboxes: {error.strerror}. Choose another."
+                ) from error
 
     def _check_debug_port(self) -> None:
         """Skip the debug service if its port is in use, because it is optional."""
@@ -302,6 +326,7 @@ class Launcher:
         self._stop_requested.set()
         if self._supervisor:
             self._supervisor.stop(drain=drain)
+        self._port_marks.close()
         if self._judicator:
             self._judicator.close()
         if self._node_certificate:
@@ -343,6 +368,25 @@ def _check_judicator_exposure(settings: Settings) -> None:
             "be a loopback address here. Executors elsewhere need a cluster: accord cluster init.",
             field="configuration",
         )
+
+
+def explain_unknown_owner(settings: Settings) -> str:
+    """Return why a gateway without tokens could not tell its owner from others here.
+
+    Return an empty string if it can, or if it requires tokens anyway.
+    """
+    if settings.gateway.needs_tokens:
+        return ""
+    if not can_identify_owner():
+        return "This kernel does not tell which account a connection comes from"
+    if settings.sandbox.network and not can_switch_uids(settings.executor.first_uid):
+        return "With sandbox.network, programs connect from your own account"
+    return ""
+
+
+def require_tokens(settings: Settings) -> Settings:
+    """Return the settings with ``gateway.tokens`` turned on."""
+    return replace(settings, gateway=replace(settings.gateway, tokens=True))
 
 
 STANDALONE_SERVICES = ("judicator", "executor", "gateway")
@@ -412,6 +456,9 @@ def run_until_stopped(
 def run_node(settings: Settings) -> int:
     """Run a cluster node until SIGTERM or Ctrl-C, and return the exit code."""
     node = settings.node
+    if node.role == "gateway" and (reason := explain_unknown_owner(settings)):
+        print_progress(f"{reason}, so every request needs a token. See: accord token create --help")
+        settings = require_tokens(settings)
 
     def on_ready(launcher: Launcher) -> None:
         if node.role == "gateway":
@@ -435,7 +482,6 @@ def temporary_server(
     """
     from accord.cli.admin.users import create_token
     from accord.executor.capacity import measure_capacity
-    from accord.sandbox.uids import reserve_uids
     from accord.stores.factory import open_store
 
     check_sandbox(load_settings(None, None, overrides))

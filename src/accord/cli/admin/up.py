@@ -11,6 +11,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
+import msgspec
 from msgspec.structs import replace
 from typer import Argument, Context, Exit, Option
 
@@ -32,7 +33,9 @@ from accord.core.model.user import LOCAL_USER, Role, User
 if TYPE_CHECKING:
     from accord.cli.admin.launcher import Launcher
 
-_SESSION_TOKEN_NOTE = "accord up without a sandbox"
+_NO_SANDBOX_TOKEN_NOTE = "accord up without a sandbox"
+_UNKNOWN_OWNER_TOKEN_NOTE = "accord up, which cannot recognize its owner"
+_SESSION_TOKEN_NOTES = (_NO_SANDBOX_TOKEN_NOTE, _UNKNOWN_OWNER_TOKEN_NOTE)
 JUDICATOR_SETTING_GROUPS = (
     "judicator",
     "caps",
@@ -45,6 +48,22 @@ STANDALONE_SETTING_GROUPS = (
     "sandbox",
     "gateway",
 )
+
+
+class SessionToken(msgspec.Struct, frozen=True):
+    """An administrator's token that is valid until the server stops."""
+
+    secret: str
+    reason: str
+    """Why every request needs a token, as a sentence without its final period."""
+
+    def describe(self, url: str) -> str:
+        """Return the lines that tell the owner how to use it with the server at ``url``."""
+        return (
+            f"{self.reason}. This one is valid until the server stops.\n"
+            f"  In a browser: {url}/sign-in#{self.secret}\n"
+            f"  For other clients: export ACCORD_TOKEN={self.secret}"
+        )
 
 
 def up(
@@ -149,28 +168,31 @@ def up(
         settings = load_settings(config, data, overrides, defaults)
         return _apply_join_settings(settings, address, join=join)
 
-    secret = ""
+    session: SessionToken | None = None
 
     # This runs once the data directory is locked, because opening the store may migrate it.
     @contextmanager
     def prepare(settings: Settings) -> Iterator[Settings]:
-        nonlocal secret
+        nonlocal session
         with ExitStack() as stack:
             if settings.serves_others:
                 _revoke_session_tokens(settings)  # of a server that was killed
             if settings.allows_no_sandbox:
-                secret = stack.enter_context(_issue_session_token(settings))
+                secret = stack.enter_context(_issue_session_token(settings, _NO_SANDBOX_TOKEN_NOTE))
+                session = SessionToken(secret, "Without a sandbox, every request needs a token")
             _require_token(settings)
             with offer_unsafe_option():
                 backend = check_sandbox(settings) if settings.executor.embedded else ""
             chosen = choose_isolation(load, backend)
             if reason := explain_refused_landlock(load, chosen, backend):
                 print_progress(reason)
+            chosen, owner_session = stack.enter_context(admit_owner(chosen))
+            session = session or owner_session
             yield chosen
 
     def on_ready(launcher: Launcher) -> None:
-        launcher.register(secret or None)
-        _print_startup_info(launcher, secret, json=json)
+        launcher.register(session.secret if session else None)
+        _print_startup_info(launcher, session, json=json)
 
     run_until_stopped(load({}), on_ready, prepare)
 
@@ -213,13 +235,32 @@ def explain_refused_landlock(
 
 
 @contextmanager
-def _issue_session_token(settings: Settings) -> Iterator[str]:
+def admit_owner(settings: Settings) -> Iterator[tuple[Settings, SessionToken | None]]:
+    """Yield the settings to run with, and a token if the server could not recognize its owner without one.
+
+    Call it after ``choose_isolation``, which would take that token for a sign of other users.
+    """
+    from accord.cli.admin.launcher import explain_unknown_owner, require_tokens
+
+    reason = explain_unknown_owner(settings)
+    if not reason:
+        yield settings, None
+        return
+
+    _revoke_session_tokens(settings)  # of a server that was killed
+    with _issue_session_token(settings, _UNKNOWN_OWNER_TOKEN_NOTE) as secret:
+        session = SessionToken(secret, f"{reason}, so every request needs a token")
+        yield require_tokens(settings), session
+
+
+@contextmanager
+def _issue_session_token(settings: Settings, note: str) -> Iterator[str]:
     """Yield the secret of an administrator's token that is valid only during the block."""
     from accord.cli.admin.users import create_token
     from accord.stores.factory import open_store
 
     with closing(open_store(settings)) as store:
-        _, secret = create_token(store, LOCAL_USER, Role.ADMIN, note=_SESSION_TOKEN_NOTE)
+        _, secret = create_token(store, LOCAL_USER, Role.ADMIN, note=note)
     try:
         yield secret
     finally:
@@ -233,7 +274,7 @@ def _revoke_session_tokens(settings: Settings) -> None:
 
     with closing(open_store(settings)) as store:
         for token in store.tokens():
-            if token.note == _SESSION_TOKEN_NOTE and token.revoked is None:
+            if token.note in _SESSION_TOKEN_NOTES and token.revoked is None:
                 store.put_token(replace(token, revoked=store.now()), User(name=token.user))
 
 
@@ -252,7 +293,7 @@ def _apply_join_settings(settings: Settings, address: str | None, *, join: bool 
     return replace(settings, judicator=judicator, node=node)
 
 
-def _print_startup_info(launcher: Launcher, secret: str, *, json: bool) -> None:
+def _print_startup_info(launcher: Launcher, session: SessionToken | None, *, json: bool) -> None:
     data = launcher.settings.data
     url = launcher.url
     debug = launcher.debug_url
@@ -271,7 +312,7 @@ def _print_startup_info(launcher: Launcher, secret: str, *, json: bool) -> None:
             "debug_url": debug or None,
             "data": data,
             **({"join": token} if token else {}),
-            **({"token": secret} if secret else {}),
+            **({"token": session.secret} if session else {}),
         }
         print(json_.dumps(info), flush=True)
         return
@@ -279,13 +320,8 @@ def _print_startup_info(launcher: Launcher, secret: str, *, json: bool) -> None:
     print(f"Accord is at {url}", flush=True)
     if read_saved_url() not in (None, url):
         print("Your commands use another server. To use this one: accord config delete url")
-    if secret:
-        print(
-            "Without a sandbox, every request needs a token. This one is valid until the server stops.\n"
-            f"  In a browser: {url}/sign-in#{secret}\n"
-            f"  For other clients: export ACCORD_TOKEN={secret}",
-            flush=True,
-        )
+    if session:
+        print(session.describe(url), flush=True)
 
     if external_url:
         print(f"For other machines: {external_url}", flush=True)

@@ -1,7 +1,8 @@
 """Authentication, authorization, and the services that views use.
 
-A request carries a token or the sign-in cookie. With tokens off, a local request without either is
-treated as coming from the administrator.
+A request carries a token or the sign-in cookie. With tokens off, a request without either is treated as
+coming from the administrator if its connection is the *owner's*: that of the account that started the
+server, or of root.
 """
 
 from __future__ import annotations
@@ -49,6 +50,8 @@ from accord.ports.clock import Clock, IdGenerator
 from accord.ports.judicator import Judicator, TaskView
 
 TOKEN_COOKIE = "accord_token"
+IS_OTHER_ACCOUNT_KEY = "accord.is_other_account"
+"""The WSGI environ key that is true unless the kernel has named the owner as the connection's account."""
 _CREDENTIAL_KEYS = ("HTTP_AUTHORIZATION", "HTTP_X_AUTH_TOKEN")
 _FORWARDING_KEYS = frozenset(
     f"HTTP_{name}"
@@ -285,8 +288,13 @@ _LOCAL_ADMIN = Caller(user=LOCAL_USER, role=Role.ADMIN)
 
 def _authenticate(services: Services) -> Caller:
     token = _request_token(services)
-    if token is None and needs_tokens(services.settings.gateway):
+    if token is None and services.settings.gateway.needs_tokens:
         raise Unauthenticated
+    if token is None and is_plain_local_request(services.settings.gateway):
+        raise Unauthenticated(
+            "Without a token, this server admits only root and the account that started it. Send a "
+            "token, which that account can issue with 'accord token create'."
+        )
     if token is None:
         raise Unauthenticated(
             "The token is not valid on this server. Send a valid one, or none."
@@ -363,21 +371,26 @@ def make_token_check() -> Callable[[], None]:
     return check
 
 
-def needs_tokens(settings: GatewaySettings) -> bool:
-    """Return whether all requests must carry a token."""
-    return settings.tokens or settings.is_remote
-
-
 def is_token_required(settings: GatewaySettings) -> bool:
-    """Return whether the current request must carry a valid token.
+    """Return whether the current request must carry a valid token."""
+    return is_other_account() or not is_plain_local_request(settings)
+
+
+def is_other_account() -> bool:
+    """Return whether the current request may come from someone other than the server's owner."""
+    return bool(unwrap_proxy(request).environ.get(IS_OTHER_ACCOUNT_KEY))
+
+
+def is_plain_local_request(settings: GatewaySettings) -> bool:
+    """Return whether tokens are off, and the current request has no credentials and was not relayed.
 
     Even with tokens off, a token that is sent decides who the caller is, and a request that a reverse proxy
     relays may come from anywhere. nginx adds no header by default, but it uses HTTP/1.0.
     """
     current = unwrap_proxy(request)
     environ = current.environ
-    return (
-        needs_tokens(settings)
+    return not (
+        settings.needs_tokens
         or any(map(environ.get, _CREDENTIAL_KEYS))
         or not environ.keys().isdisjoint(_FORWARDING_KEYS)
         or environ.get("SERVER_PROTOCOL") == "HTTP/1.0"
@@ -497,7 +510,7 @@ def uses_cookie_auth() -> bool:
 
 def make_body_budget(settings: GatewaySettings) -> MemoryBudget:
     """Return a budget for bodies in one process. Without tokens there is one user, who gets more."""
-    size = _BODY_BYTES_PER_USER if needs_tokens(settings) else _BODY_BYTES_WITHOUT_TOKENS
+    size = _BODY_BYTES_PER_USER if settings.needs_tokens else _BODY_BYTES_WITHOUT_TOKENS
     return MemoryBudget(max(size, settings.max_body_bytes))
 
 
@@ -509,7 +522,7 @@ def make_upload_limiter(
     Without tokens all requests belong to one user, so the limit applies to each process separately.
     """
     slots = open_user_slots(
-        "uploads", _UPLOAD_SLOTS_PER_USER, shared_dir if needs_tokens(settings) else None
+        "uploads", _UPLOAD_SLOTS_PER_USER, shared_dir if settings.needs_tokens else None
     )
     queues: defaultdict[UserName, threading.Semaphore] = defaultdict(
         lambda: threading.Semaphore(_UPLOAD_SLOTS_PER_USER)
@@ -535,7 +548,7 @@ def make_request_limiter(
     Otherwise one user could occupy all of a process's requests. Without tokens there is one user, and no
     limit.
     """
-    if not needs_tokens(settings):
+    if not settings.needs_tokens:
         return lambda _: ExitStack()
     per_user = max(1, settings.concurrency // _USER_SHARE_DIVISOR)
     slots = open_user_slots("requests", per_user, shared_dir)

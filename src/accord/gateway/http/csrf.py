@@ -21,7 +21,7 @@ from accord.core.model.errors import Forbidden
 from accord.gateway.http.auth import (
     bearer_token,
     explicit_compat_secret,
-    is_token_required,
+    is_plain_local_request,
     request_secret,
     uses_cookie_auth,
 )
@@ -37,7 +37,7 @@ def check_csrf(request: Request, settings: GatewaySettings, *, is_browser_api: b
     ``is_browser_api`` is true if the request is for one of an app's ``browser_apis``.
     """
     is_admitted = is_browser_api and has_named_origin(request, settings)
-    if not is_token_required(settings):
+    if is_plain_local_request(settings):
         _check_host(request, settings.port)
         if not is_admitted:
             _check_same_origin(request, settings)

@@ -23,7 +23,6 @@ from gevent import monkey
 from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
 from accord.system import logs
-from accord.tls.credentials import PROXY_PEER_PREFIX
 
 MARK_AUTHENTICATED_KEY = "accord.greet"
 """The WSGI environ key of a function to call with the user name after authentication. It raises
@@ -70,19 +69,6 @@ def wait_writable(fd: int, timeout: float) -> None:
     poll = select.poll()
     poll.register(fd, select.POLLOUT)
     poll.poll(1000 * timeout)
-
-
-def proxied_client_host(fd: int) -> str:
-    """Return the client's address if the connection comes through ``gateway.proxy``, otherwise ""."""
-    with suppress(OSError), socket.socket(fileno=os.dup(fd)) as sock:
-        return _host_from_peer_name(sock.getpeername())
-    return ""
-
-
-def _host_from_peer_name(peer: object) -> str:
-    if not (isinstance(peer, bytes) and peer.startswith(PROXY_PEER_PREFIX)):
-        return ""
-    return peer.removeprefix(PROXY_PEER_PREFIX).split(b"/")[0].decode()
 
 
 def listening_sockets() -> list[socket.socket]:

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 import gevent
 from gevent import socket
 
+from accord.gateway.client_info import ClientInfo
 from accord.gateway.proxy.messages import ProxyRequest, ProxyResponse
 from accord.gateway.proxy.reader import MessageReader
 
@@ -139,9 +140,10 @@ class KeepAlive:
 class ClientConnection:
     """A client's connection, which carries one request after the other."""
 
-    def __init__(self, sock: socket.socket, host: str, keep_alive: KeepAlive) -> None:
+    def __init__(self, sock: socket.socket, info: ClientInfo, keep_alive: KeepAlive) -> None:
         self.socket = sock
-        self.host = host
+        self.info = info
+        self.host = info.host
         self.reader = MessageReader(sock)
         self.is_reusable = False
         """True if the last response has told the client that it may send another request."""

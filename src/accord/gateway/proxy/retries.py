@@ -36,6 +36,7 @@ from gevent.lock import BoundedSemaphore
 from msgspec.structs import replace
 
 from accord.config import GatewaySettings
+from accord.gateway.client_info import ClientInfo
 from accord.gateway.proxy.connections import (
     SETUP_TIMEOUT_SECONDS,
     ClientConnection,
@@ -145,7 +146,7 @@ class RequestRetrier:
         self._buffered_bytes: Counter[str] = Counter()
         self._buffered_requests: Counter[str] = Counter()
         self._users: LRUCache[bytes, str] = LRUCache(_MAX_TRACKED_REQUESTS)
-        """The authenticated user, by the SHA-256 of a request's headers."""
+        """The authenticated user, by the ``_digest`` of a request's headers."""
         self._logged_users: TTLCache[str, bool] = TTLCache(
             _MAX_TRACKED_REQUESTS, _HELD_LOG_INTERVAL_SECONDS
         )
@@ -164,7 +165,7 @@ class RequestRetrier:
             suppress(TimeoutError),
             self._slow_clients.wait_for_client(client.host, _IDENTIFY_TIMEOUT_SECONDS),
         ):
-            user = self._identify(request, client.host)
+            user = self._identify(request, client.info)
         if user == "" or (user and not self._has_buffer_space(user, size)):
             return False
 
@@ -212,17 +213,17 @@ class RequestRetrier:
         load = f"{slots.taken_count} {slots.waiting_count} {slots.capacity}"
         return request.with_header(PROXY_LOAD_HEADER, load)
 
-    def _identify(self, request: ProxyRequest, host: str) -> str:
+    def _identify(self, request: ProxyRequest, info: ClientInfo) -> str:
         """Return the user of a request, or "" if the gateway rejects its headers.
 
         Blocks while the gateway cannot tell. The result is remembered without a time limit: it grants
         nothing, because the gateway authenticates every request again.
         """
         probe = _probe_for(request)
-        digest = _digest(probe)
+        digest = _digest(probe, info)
         lock = self._probe_locks.setdefault(digest, BoundedSemaphore())
         with lock:  # a burst from one client needs one probe
-            user = self._users.get(digest) or _probe_user(probe, host)
+            user = self._users.get(digest) or _probe_user(probe, info)
             if user:
                 self._users[digest] = user
         return user
@@ -239,7 +240,7 @@ class RequestRetrier:
         # HTTP/1.0 has no chunks. nginx uses that version by default.
         is_chunked = request.version == b"1.1"
 
-        retrier = gevent.spawn(self._retry_until_result, request, key, client.host)
+        retrier = gevent.spawn(self._retry_until_result, request, key, client.info)
         watcher = gevent.spawn(client.reader.wait_for_disconnect)
         try:
             is_late = not gevent.wait([retrier, watcher], silence, 1)
@@ -272,15 +273,17 @@ class RequestRetrier:
             headers.append((b"Access-Control-Allow-Origin", origin))
         return ProxyResponse(status=HTTPStatus.OK, reason=b"OK", headers=tuple(headers))
 
-    def _retry_until_result(self, request: ProxyRequest, key: str, host: str) -> ProxyResponse:
-        probe_digest = _digest(_probe_for(request))
+    def _retry_until_result(
+        self, request: ProxyRequest, key: str, info: ClientInfo
+    ) -> ProxyResponse:
+        probe_digest = _digest(_probe_for(request), info)
         user = self._users.get(probe_digest)
         if user is None:  # the request arrived during an outage
-            with self._slow_clients.wait_for_client(host, None, len(request.body)):
-                user = self._identify(request, host)
+            with self._slow_clients.wait_for_client(info.host, None, len(request.body)):
+                user = self._identify(request, info)
         if not user:
             with suppress(OSError):  # the gateway does not listen
-                if response := _exchange(request, host):
+                if response := _exchange(request, info):
                     return response
             return make_response(HTTPStatus.BAD_REQUEST)
 
@@ -288,7 +291,7 @@ class RequestRetrier:
             request = request.with_header("Idempotency-Key", key)
         self._in_flight.acquire(user)
         try:
-            response = self._send_until_result(request, host, user)
+            response = self._send_until_result(request, info, user)
         finally:
             self._in_flight.release(user)
 
@@ -296,11 +299,13 @@ class RequestRetrier:
             self._users.pop(probe_digest, None)
         return response
 
-    def _send_until_result(self, request: ProxyRequest, host: str, user: str) -> ProxyResponse:
+    def _send_until_result(
+        self, request: ProxyRequest, info: ClientInfo, user: str
+    ) -> ProxyResponse:
         delays = _retry_delays()
         held_at = math.inf
         while True:
-            response = self._send_in_turn(request, host, user)
+            response = self._send_in_turn(request, info, user)
             if response and response.status not in PROXY_RETRIED_STATUSES:
                 return response
             now = _clock.monotonic()
@@ -318,9 +323,11 @@ class RequestRetrier:
             extra = {"action": "request_held", "user": user, "cause": cause}
             _log.warning("A request keeps failing, and is held and retried", extra=extra)
 
-    def _send_in_turn(self, request: ProxyRequest, host: str, user: str) -> ProxyResponse | None:
+    def _send_in_turn(
+        self, request: ProxyRequest, info: ClientInfo, user: str
+    ) -> ProxyResponse | None:
         """Return the gateway's response, or None if the connection has failed."""
-        with suppress(OSError), open_upstream(host) as upstream:
+        with suppress(OSError), open_upstream(info) as upstream:
             self._unread.acquire(user)
             try:
                 upstream.connect(GATEWAY_SOCKET_NAME)
@@ -340,8 +347,9 @@ def _retry_delays() -> Iterator[float]:
         delay = min(1.2 * delay, _MAX_RETRY_DELAY_SECONDS)
 
 
-def _digest(request: ProxyRequest) -> bytes:
-    return hashlib.sha256(request.encode()).digest()
+def _digest(request: ProxyRequest, info: ClientInfo) -> bytes:
+    """Return a key for all that decides who the user is. Without a token, that is the connection."""
+    return hashlib.sha256(bytes([info.is_owner]) + request.encode()).digest()
 
 
 def _finish_late_response(response: ProxyResponse, *, is_chunked: bool) -> bytes:
@@ -364,13 +372,13 @@ def _probe_for(request: ProxyRequest) -> ProxyRequest:
     return replace(probe, method=b"GET", target=HEALTH_PATH, body=b"")
 
 
-def _probe_user(probe: ProxyRequest, host: str) -> str:
+def _probe_user(probe: ProxyRequest, info: ClientInfo) -> str:
     """Send the probe until the gateway decides. Return the user, or "" if there is none."""
     dropped_count = 0
     delays = _retry_delays()
     while True:
         try:
-            response = _exchange(probe, host)
+            response = _exchange(probe, info)
         except OSError:  # an outage
             dropped_count = 0
         else:
@@ -384,9 +392,9 @@ def _probe_user(probe: ProxyRequest, host: str) -> str:
         gevent.sleep(next(delays))
 
 
-def _exchange(request: ProxyRequest, host: str) -> ProxyResponse | None:
+def _exchange(request: ProxyRequest, info: ClientInfo) -> ProxyResponse | None:
     """Return the gateway's response, or None if it sends none. Raises OSError if it does not listen."""
-    with open_upstream(host) as upstream:
+    with open_upstream(info) as upstream:
         upstream.connect(GATEWAY_SOCKET_NAME)
         with suppress(OSError):
             upstream.sendall(request.encode())

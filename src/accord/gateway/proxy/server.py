@@ -21,6 +21,7 @@ from gevent.pool import Pool
 from gevent.server import StreamServer
 
 from accord.config import GatewaySettings, Settings, is_loopback
+from accord.gateway.client_info import ClientInfo
 from accord.gateway.proxy.connections import (
     CONNECTION_OVERHEAD_BYTES,
     IDLE_TIMEOUT_SECONDS,
@@ -42,6 +43,7 @@ from accord.gateway.proxy.reader import MAX_HEAD_BYTES, READ_BYTES, FramingError
 from accord.gateway.proxy.retries import RequestRetrier
 from accord.gateway.proxy.upstream import HEALTH_PATH, RETRY_DELAY_SECONDS, open_upstream
 from accord.system import logs
+from accord.system.peers import is_from_owner
 from accord.tls.credentials import GATEWAY_SOCKET_NAME, website_files
 
 _CLOSE_TIMEOUT_SECONDS = 1.0
@@ -170,12 +172,14 @@ class Proxy:
 
     def _handle_connection(self, sock: socket.socket, peer: tuple[str, int]) -> None:
         host = peer[0]
+        info = ClientInfo(host, not self._settings.needs_tokens and is_from_owner(sock))
+
         # OSError: the client or the gateway disconnected, or the TLS handshake failed.
         with suppress(OSError), ExitStack() as stack:
             with self._slow_clients.wait_for_client(host, SETUP_TIMEOUT_SECONDS):
                 if (negotiated := self._negotiate(sock, host)) is None:
                     return
-                client = ClientConnection(stack.enter_context(negotiated), host, self._keep_alive)
+                client = ClientConnection(stack.enter_context(negotiated), info, self._keep_alive)
                 stack.callback(self._keep_alive.release, client)
                 self._wait_for_request(client)
                 request = _read_request(client)
@@ -241,7 +245,7 @@ class Proxy:
 
     def _forward(self, client: ClientConnection, request: ProxyRequest) -> None:
         """Relay the request and the response at the same time. Raises OSError if the response is cut off."""
-        with open_upstream(client.host) as upstream:
+        with open_upstream(client.info) as upstream:
             if not self._connect(upstream):
                 with self._slow_clients.wait_for_client(client.host, SETUP_TIMEOUT_SECONDS):
                     client.socket.sendall(client.start_response(request, _NO_GATEWAY_RESPONSE))

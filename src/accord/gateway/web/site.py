@@ -51,7 +51,6 @@ from accord.gateway.http.auth import (
     current_caller,
     current_services,
     is_token_required,
-    needs_tokens,
 )
 from accord.gateway.http.csrf import SAFE_METHODS
 from accord.gateway.http.errors import error_response
@@ -157,7 +156,7 @@ def _ask_to_sign_in(error: Unauthenticated) -> BaseResponse:
             "sign_in.html", next=_find_referring_page(), login_ended=True, error=None
         )
         response = make_response(page, 401)
-    if not needs_tokens(current_services().settings.gateway):
+    if not current_services().settings.gateway.needs_tokens:
         _delete_cookie(response)  # a stale login must not lock the local administrator out
     return response
 

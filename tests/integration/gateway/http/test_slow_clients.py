@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
@@ -17,9 +15,7 @@ from accord.gateway.http.slow_clients import (
     SlowClientReaper,
     accept_queue_length,
     is_disconnected,
-    proxied_client_host,
 )
-from accord.tls.credentials import PROXY_PEER_PREFIX
 from tests.support.clock import FakeClock
 
 
@@ -144,13 +140,3 @@ def test_other_sockets_of_the_process_are_left_alone(silent_server: SilentServer
             silent_server.reaper.reap()
             assert closed_flags([client, one]) == [False] * 2
             assert elsewhere.getsockname()
-
-
-def test_client_address_is_known_behind_the_proxy(tmp_path: Path) -> None:
-    with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as proxy_socket:
-        listener.bind(str(tmp_path / "s"))
-        listener.listen()
-        proxy_socket.bind(PROXY_PEER_PREFIX + f"10.0.0.7/{os.getpid()}/0".encode())
-        proxy_socket.connect(str(tmp_path / "s"))
-        with listener.accept()[0] as connection:
-            assert proxied_client_host(connection.fileno()) == "10.0.0.7"

@@ -11,6 +11,7 @@ import gevent
 import pytest
 
 from accord.config import GatewaySettings
+from accord.gateway.client_info import ClientInfo
 from accord.gateway.proxy import retries
 from accord.gateway.proxy.fair_slots import FairSlots
 from accord.gateway.proxy.messages import ProxyRequest
@@ -213,13 +214,15 @@ def test_only_unread_requests_are_limited(gateway: Gateway, clients: Clients) ->
     total = 300
     limit = retries._MAX_UNREAD_REQUESTS_PER_PROCESS * GatewaySettings().process_count
     gateway.listener.listen(total)
-    senders = [gevent.spawn(retrier._send_in_turn, REQUEST, "lab", "eve") for _ in range(total)]
+    senders = [
+        gevent.spawn(retrier._send_in_turn, REQUEST, ClientInfo("lab"), "eve") for _ in range(total)
+    ]
     with ExitStack() as stack:
         connections = [stack.enter_context(gateway.listener.accept()[0]) for _ in range(limit)]
         gevent.idle()
         assert retrier._unread.waiting_count == total - limit
 
-        senders.append(gevent.spawn(retrier._send_in_turn, REQUEST, "lab", "ann"))
+        senders.append(gevent.spawn(retrier._send_in_turn, REQUEST, ClientInfo("lab"), "ann"))
         with gateway.listener.accept()[0] as connection:  # another user does not wait
             assert connection.recv(1000) == RUN_CODE
             connection.sendall(make_response(201))

@@ -397,11 +397,10 @@ def test_same_origin_request_is_accepted(
 
 def test_non_loopback_host_always_requires_tokens(auth_site: Site) -> None:
     from accord.config import GatewaySettings
-    from accord.gateway.http.auth import needs_tokens
 
-    assert needs_tokens(GatewaySettings(host="0.0.0.0"))  # noqa: S104  # that is the point
-    assert needs_tokens(GatewaySettings(host="gateway.example"))
-    assert not needs_tokens(GatewaySettings(host="::1"))
+    assert GatewaySettings(host="0.0.0.0").needs_tokens  # noqa: S104  # that is the point
+    assert GatewaySettings(host="gateway.example").needs_tokens
+    assert not GatewaySettings(host="::1").needs_tokens
 
 
 # -- signing in ------------------------------------------------------------------------------

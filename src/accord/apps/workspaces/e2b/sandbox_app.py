@@ -45,7 +45,7 @@ from accord.core.model.errors import AccordError, NotDone, NotFound, Unauthentic
 from accord.core.model.ids import UserName
 from accord.gateway.api.blobs import BlobUpload
 from accord.gateway.app import WsgiApp, uwsgi_chunk_reader
-from accord.gateway.http.auth import Services, needs_tokens
+from accord.gateway.http.auth import IS_OTHER_ACCOUNT_KEY, Services
 from accord.gateway.http.fairness import refuse_if_overloaded
 from accord.gateway.http.middleware import disable_proxy_buffering
 from accord.gateway.http.parsing import Environ, RequestMiddleware, StartResponse
@@ -90,7 +90,11 @@ def wrap(website: WsgiApp, services: Services) -> WsgiApp:
         elif path == "/files" or path.startswith(UPLOAD_PATH):
             environ[_TARGET_KEY] = "", str(ENVD_PORT), False
         else:
-            if needs_tokens(services.settings.gateway) and "HTTP_X_API_KEY" in environ:
+            # Clients always send some key, so it counts only from those who need a token.
+            needs_token = services.settings.gateway.needs_tokens or environ.get(
+                IS_OTHER_ACCOUNT_KEY
+            )
+            if needs_token and "HTTP_X_API_KEY" in environ:
                 environ["HTTP_X_AUTH_TOKEN"] = environ["HTTP_X_API_KEY"]
             return website(environ, start_response)
         return sandboxes(environ, start_response)
