@@ -60,6 +60,8 @@ class _LoopExecutor(Executor):
     As with joblib's default backend, the loops of a process share their workers.
     """
 
+    _HAS_ORDERED_CALLS = False  # joblib decides when to submit them
+
     def __init__(self, nested_backend: tuple[Any, int | None], **options: Any) -> None:
         self._nested_backend = nested_backend
         super().__init__(**options)

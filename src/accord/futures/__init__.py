@@ -5,7 +5,13 @@ put into a task with others (``grouping``, ``dispatcher``), run (``worker``) and
 ``task_template`` adds the caller's own files (``project``) and packages (``environment``).
 """
 
-from accord.futures.calls import FileNotShared, RemoteError, RemoteFuture, TaskFailed
+from accord.futures.calls import (
+    FileNotShared,
+    RemoteError,
+    RemoteFuture,
+    TaskFailed,
+    VariableNotShared,
+)
 from accord.futures.executor import Executor
 from accord.futures.project import ProjectTooLarge
 
@@ -16,4 +22,5 @@ __all__ = [
     "RemoteError",
     "RemoteFuture",
     "TaskFailed",
+    "VariableNotShared",
 ]

@@ -6,10 +6,12 @@ import threading
 from collections.abc import Callable
 from concurrent import futures
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from accord.futures.pickling import Needs
 from accord.futures.task_template import TaskTemplate
+from accord.futures.variables import UnsentVariables
 from accord.futures.worker import wire
 
 
@@ -21,6 +23,10 @@ class FileNotShared(RuntimeError):
     """The call relied on a shared file system: it missed a file, changed an outdated version of one, or
     wrote one that cannot come back.
     """
+
+
+class VariableNotShared(RuntimeError):
+    """The call read an environment variable that the caller has, but has not passed with ``env``."""
 
 
 class RemoteError(Exception):
@@ -94,10 +100,15 @@ class PickledCall:
     function: wire.Payload
     arguments: wire.Arguments
     needs: Needs
+    unsent_variables: UnsentVariables
     min_group_size: int = 1
     submitted_ns: int = 0
     """The time of submission in nanoseconds, comparable to file timestamps. The call must see files
     written earlier.
+    """
+    unsent_changes: frozenset[Path] | None = None
+    """The paths that may have changed between the scan for ``template`` and the submission. None until they
+    have been looked for.
     """
     has_run_again: bool = False
     """True once the call has been sent again with a newer copy of the caller's files."""

@@ -353,6 +353,8 @@ class Dispatcher:
 
     def _build_task(self, group: _Group) -> dict[str, Any]:
         calls = list(group.calls.values())
+        template = self._refresher.renew(calls)
+
         functions: dict[wire.Payload, wire.Payload] = {}  # equal ones are pickled once
         content = wire.TaskCallList(
             calls=[(functions.setdefault(c.function, c.function), c.arguments) for c in calls],
@@ -365,7 +367,7 @@ class Dispatcher:
             **{f"{wire.BLOB_DIR}/{d}": {"sha256": d} for call in calls for d in call.needs.blobs},
         }
         others = f" and {len(calls) - 1} more" if len(calls) > 1 else ""
-        return calls[0].template.build_task(calls[0].summary["call"] + others, files)
+        return template.build_task(calls[0].summary["call"] + others, files)
 
     # -- receiving -----------------------------------------------------------------------
 

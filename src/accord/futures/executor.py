@@ -39,6 +39,7 @@ from accord.futures.progress import CallProgressBar
 from accord.futures.refresh import ProjectRefresher
 from accord.futures.task_template import Content, TemplateBuilder, TemplateOptions
 from accord.futures.untrusted import UntrustedDeliverer
+from accord.futures.variables import UnsentVariables, find_unsent_variables
 from accord.futures.worker import wire
 
 Invocation = tuple[Callable[..., Any], Sequence[Any], Mapping[str, Any]]
@@ -68,6 +69,7 @@ class Executor(futures.Executor):
         environment: the name of an environment, or None if the executors have the packages. By default
             functions get the caller's packages, and its Python version if no executor has that.
         progress: show a progress bar in a terminal or notebook.
+        env: the environment variables of the calls. No others are sent.
         limits: the resource limits of each call. They default to the server's caps, and to a slot's
             share of memory and at most 2 GiB of disk space.
         untrusted: protect this machine, and calls from each other, if they run untrusted code. Each call gets
@@ -81,6 +83,9 @@ class Executor(futures.Executor):
     Raises AccordClientError if the server does not respond, RuntimeError if ``environment`` has another
     Python version, and ValueError or TypeError for a wrong argument.
     """
+
+    _HAS_ORDERED_CALLS = True
+    """Whether the caller can rely on a call to see the files of those that ended before its submission."""
 
     def __init__(
         self,
@@ -173,13 +178,19 @@ class Executor(futures.Executor):
         self._max_workers = max_workers or max(self._templates.slots, _MIN_DEFAULT_WORKERS)
         """Dask and others read the number of workers under this name, which the standard executors use."""
         self._progress_bar = CallProgressBar(name) if progress else None
-        self._refresher = ProjectRefresher(self._templates, is_enabled=not untrusted)
+        directory = None if output_dir is None else Path(output_dir).resolve()
+        self._refresher = ProjectRefresher(
+            self._templates,
+            is_enabled=not untrusted,
+            output_dir=directory,
+            has_ordered_calls=self._HAS_ORDERED_CALLS,
+        )
+        self._env = env or {}
         self._grouper = Grouper(
             self._max_workers, is_capped=max_workers is not None, may_group=not untrusted
         )
         self._is_untrusted = untrusted
 
-        directory = None if output_dir is None else Path(output_dir).resolve()
         self._dispatcher = Dispatcher(
             self._client,
             self._blobs,
@@ -224,7 +235,8 @@ class Executor(futures.Executor):
         """
         self._dispatcher.check_open()
         chunksize = 1 if self._is_untrusted else chunksize
-        calls = [self._prepare(*invocation, chunksize) for invocation in invocations]
+        variables = find_unsent_variables(self._env)
+        calls = [self._prepare(*invocation, chunksize, variables) for invocation in invocations]
         self._dispatcher.add([call for call in calls if not self._take_from_cache(call)])
         if self._progress_bar:
             for call in calls:
@@ -237,6 +249,7 @@ class Executor(futures.Executor):
         args: Sequence[Any],
         kwargs: Mapping[str, Any],
         chunksize: int,
+        variables: UnsentVariables,
     ) -> PickledCall:
         future: RemoteFuture[Any] = RemoteFuture()
         now_ns = time.time_ns()  # noqa: TID251  # it is compared with the times of files
@@ -264,7 +277,16 @@ class Executor(futures.Executor):
                 summary["key"] = self._cache.number(hash_parts(data, template.setup.data))
                 summary["code"] = hash_parts(code, template.setup.code, packages)
         return PickledCall(
-            future, name, summary, template, payload, arguments, pickler.needs, chunksize, now_ns
+            future,
+            name,
+            summary,
+            template,
+            payload,
+            arguments,
+            pickler.needs,
+            variables,
+            chunksize,
+            now_ns,
         )
 
     def _take_from_cache(self, call: PickledCall) -> bool:

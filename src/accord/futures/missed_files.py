@@ -6,7 +6,7 @@ The result of such a call may be wrong. The *mirror* is the sandbox's copy of th
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -14,7 +14,7 @@ from typing import Any
 
 from accord.futures import joblib_cache
 from accord.futures.calls import PickledCall
-from accord.futures.project import to_local
+from accord.futures.project import read_change_time, to_local
 from accord.futures.worker import plain, wire
 
 _TOOL_NAMES = frozenset({".git", ".gitignore", ".hg", "__pycache__"})
@@ -22,24 +22,53 @@ _TOOL_NAMES = frozenset({".git", ".gitignore", ".hg", "__pycache__"})
 _MAX_REPORTED_PATHS = 1000
 _MAX_REPORTED_PATTERNS = 100
 _MAX_PATH_BYTES = 1024
+_UNSENT_CHANGE_ADVICE = (
+    "has changed since the project was sent. Create a new Executor, or list it in .gitignore if calls do "
+    "not need it."
+)
 
 
 def parse_reads(line: bytes) -> wire.CallRecord:
-    """Return the paths in a line of ``wire.READS_OUTPUT``, or none if the line is malformed.
+    """Return the accesses in a line of ``wire.READS_OUTPUT``, or none if the line is malformed.
 
     Untrusted code or a single volunteer's machine can forge the line, so the number of paths is limited.
     """
     try:
         document = plain.decode(line)
-        missed = document.get("missed", [])[:_MAX_REPORTED_PATHS]
         return {
-            "reads": list(map(_check_path, document.get("reads", [])[:_MAX_REPORTED_PATHS])),
-            "found": list(map(_check_path, document.get("found", [])[:_MAX_REPORTED_PATHS])),
-            "missed": [(_check_path(name), bool(is_mirrored)) for name, is_mirrored in missed],
+            "reads": _parse_names(document.get("reads", [])),
+            "found": _parse_names(document.get("found", [])),
+            "scanned_reads": _parse_names(document.get("scanned_reads", [])),
+            "temporary_files": _parse_names(document.get("temporary_files", [])),
+            "missed": _parse_sandbox_paths(document.get("missed", [])),
+            "stray_writes": _parse_sandbox_paths(document.get("stray_writes", [])),
             "listings": list(_parse_listings(document.get("listings", []))),
+            "has_unknown_reads": bool(document.get("has_unknown_reads")),
+            "uses_programs": bool(document.get("uses_programs")),
+            "variables": _parse_variables(document.get("variables", {})),
         }
     except (ValueError, TypeError, LookupError, AttributeError):
         return {}
+
+
+def _parse_names(names: Any) -> list[str]:
+    return list(map(_check_path, names[:_MAX_REPORTED_PATHS]))
+
+
+def _parse_sandbox_paths(paths: Any) -> list[wire.SandboxPath]:
+    return [
+        (_check_path(name), bool(is_mirrored)) for name, is_mirrored in paths[:_MAX_REPORTED_PATHS]
+    ]
+
+
+def _parse_variables(document: Any) -> wire.VariableReads:
+    assigned = list(document.get("assigned", {}).items())[:_MAX_REPORTED_PATHS]
+    return {
+        "read": _parse_names(document.get("read", [])),
+        "missed": _parse_names(document.get("missed", [])),
+        "assigned": {_check_path(name): value for name, value in assigned if type(value) is int},
+        "has_listed": bool(document.get("has_listed")),
+    }
 
 
 def _parse_listings(listings: Any) -> Iterator[wire.Listing]:
@@ -74,7 +103,37 @@ def explain_missed_files(call: PickledCall, record: wire.CallRecord) -> str:
         with suppress(OSError):  # the file has just been deleted
             if path in project.files and project.has_changed(path) and _predates(path, call):
                 return f"The call read an old version of {path}. Create a new Executor to send it."
+    if unseen := list_unseen_changes(call, record):
+        return f"The call may have needed {unseen[0]}, which {_UNSENT_CHANGE_ADVICE}"
     return ""
+
+
+def list_unseen_changes(call: PickledCall, record: wire.CallRecord) -> list[Path]:
+    """Return those of a call's ``unsent_changes`` on which its outcome may depend."""
+    if not call.unsent_changes:
+        return []
+    if record.get("has_unknown_reads"):
+        return sorted(call.unsent_changes)
+
+    project = call.template.project
+    unseen = set(
+        call.unsent_changes.intersection(Path(to_local(n)) for n in record.get("reads", ()))
+    )
+    if record.get("uses_programs"):  # a program's search for a file leaves no trace
+        unseen.update(path for path in call.unsent_changes if not project.is_edit(path))
+    return sorted(unseen)
+
+
+def share_scanned_reads(records: Sequence[wire.CallRecord]) -> None:
+    """Give each of a task's records the reads that the next scan has found, or that no scan has followed."""
+    reads: list[str] = []
+    is_unknown = True
+    for record in reversed(records):
+        if "files" in record:
+            reads = record.get("scanned_reads", [])
+            is_unknown = record.get("has_unknown_reads", False)
+        record["reads"] = [*record.get("reads", ()), *reads]
+        record["has_unknown_reads"] = is_unknown
 
 
 def list_deleted_paths(call: PickledCall, record: wire.CallRecord) -> list[Path]:
@@ -124,9 +183,12 @@ def explain_untrusted_reads(
                         f"The call looked at {name}, where your machine has files that Accord did not "
                         "send. Pass their content as an argument or with Executor(files=...)."
                     )
-    return explain_missed_files(
-        call, {"reads": record.get("reads", []), "found": record.get("found", [])}
-    )
+    named: wire.CallRecord = {"reads": record.get("reads", []), "found": record.get("found", [])}
+    if explanation := explain_missed_files(call, named):
+        return explanation
+    if list_unseen_changes(call, record):
+        return f"The call may have needed a file that {_UNSENT_CHANGE_ADVICE}"
+    return ""
 
 
 def _list_missed_paths(call: PickledCall, record: wire.CallRecord) -> Iterator[tuple[Path, bool]]:
@@ -174,4 +236,4 @@ def _explain_missed_path(call: PickledCall, path: Path, *, is_mirrored: bool) ->
 
 
 def _predates(path: Path, call: PickledCall) -> bool:
-    return path.stat().st_mtime_ns <= call.submitted_ns
+    return read_change_time(path.stat()) <= call.submitted_ns

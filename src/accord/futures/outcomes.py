@@ -28,9 +28,11 @@ from accord.futures.calls import (
     RemoteError,
     RemoteTraceback,
     TaskFailed,
+    VariableNotShared,
 )
 from accord.futures.joblib_cache import delete_outdated_results, find_function_dir
-from accord.futures.missed_files import explain_missed_files, parse_reads
+from accord.futures.lost_files import explain_lost_files, may_come_back
+from accord.futures.missed_files import explain_missed_files, parse_reads, share_scanned_reads
 from accord.futures.project import Project, to_local
 from accord.futures.worker import wire
 
@@ -64,17 +66,18 @@ def fetch_records(client: Client, task_id: str) -> tuple[list[wire.CallRecord], 
             footer = record
             break
         records.append(record)
-    fetch_separate_reads(client, task_id, records)
+    complete_accesses(client, task_id, records)
     return records, footer
 
 
-def fetch_separate_reads(client: Client, task_id: str, records: list[wire.CallRecord]) -> None:
-    """Add the paths that a task's calls have read to their records, if the worker sent them separately."""
+def complete_accesses(client: Client, task_id: str, records: list[wire.CallRecord]) -> None:
+    """Add the accesses of a task's calls that the worker has sent separately, or with a later call."""
     if any(record.get("has_separate_reads") for record in records):
         with suppress(NotFound):  # only a worker that was tampered with leaves the file out
             data = client.file(task_id, f"outputs/{wire.READS_OUTPUT}")
             for record, line in zip(records, io.BytesIO(data), strict=False):
                 record.update(parse_reads(line))
+    share_scanned_reads(records)
 
 
 class OutputForwarder:
@@ -133,6 +136,8 @@ def _load(data: bytes) -> Any:
 class Deliverer:
     """Completes the futures of one executor. Thread-safe."""
 
+    _IS_UNTRUSTED = False
+
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._warning_registry: dict[Any, Any] = {}
@@ -189,7 +194,7 @@ class Deliverer:
             f"The call wrote {to_local(portable)}, which is too large to come back. Write it to /tmp if "
             "you do not need it, or ask the administrator to raise sandbox.max_output_bytes."
             for portable in record.get("oversized", ())
-            if _may_come_back(Path(to_local(portable)), call.template.project)
+            if may_come_back(Path(to_local(portable)), call.template.project)
         ]
 
         with self._lock:
@@ -206,7 +211,7 @@ class Deliverer:
                     and (how in _DEPENDENT_WRITES or path not in self._written)
                 ):
                     continue
-                if not _may_come_back(path, call.template.project):
+                if not may_come_back(path, call.template.project):
                     notices.append(
                         f"wrote {path}, which stays in the sandbox: it is hidden or outside the project"
                     )
@@ -265,15 +270,30 @@ class Deliverer:
     def _choose_outcome(
         self, call: PickledCall, record: wire.CallRecord, file_problem: str
     ) -> tuple[Any, BaseException | None]:
-        """Return a call's result or exception. A problem with its files replaces the result."""
+        """Return a call's result or exception. A problem with its files or variables replaces the result."""
         result, error = self._load_outcome(record, call.template.project)
-        if not file_problem:
-            return result, error
-        if error is None:
-            return None, FileNotShared(f"{call.summary['call']}: {file_problem}")
-        if file_problem not in getattr(error, "__notes__", ()):
-            error.add_note(file_problem)
-        return None, error
+        name = call.summary["call"]
+        loss = self.escape(explain_lost_files(call, record))
+        variable_problem = call.unsent_variables.explain_reads(
+            record, is_untrusted=self._IS_UNTRUSTED
+        )
+
+        # Most places outside the project cannot be written at all, which the function may have run into.
+        if loss and (error is None or isinstance(error, OSError)):
+            failure = FileNotShared(" ".join(filter(None, (f"{name}: {loss}", file_problem))))
+            failure.__cause__ = error
+            return None, failure
+        if error is not None:
+            for note in filter(None, (loss, file_problem, variable_problem)):
+                if note not in getattr(error, "__notes__", ()):
+                    error.add_note(note)
+            return None, error
+
+        if file_problem:
+            return None, FileNotShared(f"{name}: {file_problem}")
+        if variable_problem:
+            return None, VariableNotShared(f"{name}: {variable_problem}")
+        return result, None
 
     def _load_outcome(
         self, record: wire.CallRecord, project: Project
@@ -300,27 +320,25 @@ class Deliverer:
 
 
 def is_reusable(call: PickledCall, record: wire.CallRecord) -> bool:
-    """Return whether a cached call found every file that it needed, and has lost none of its writes."""
+    """Return whether a cached call had every file and variable that it needed, and has lost no write."""
     for portable, how, data in record.get("files", ()):
         path = Path(to_local(portable))
         is_dependent = how in _DEPENDENT_WRITES and not find_function_dir(path)
-        if is_dependent and _may_come_back(path, call.template.project):
+        if is_dependent and may_come_back(path, call.template.project):
             with suppress(OSError):  # a missing file is restored
                 if wire.read_checksum(path) != zlib.crc32(data):
                     return False
-    return not (record.get("oversized") or explain_missed_files(call, record))
+    return not (
+        record.get("oversized")
+        or explain_missed_files(call, record)
+        or explain_lost_files(call, record)
+        or call.unsent_variables.explain_reads(record, is_untrusted=False)
+    )
 
 
 def _is_not_joblib_code(file: tuple[str, str, bytes]) -> bool:
     portable, _, _ = file
     return not portable.endswith(f"/{wire.JOBLIB_CODE_FILE}")
-
-
-def _may_come_back(path: Path, project: Project) -> bool:
-    for root in (project.cwd, *project.roots):
-        if path.is_relative_to(root):
-            return not any(part.startswith(".") for part in path.relative_to(root).parts)
-    return False
 
 
 def _write_file(path: Path, how: str, data: bytes) -> None:

@@ -259,6 +259,10 @@ class SharedReducers(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, Path):
             return Path, (str(value) if value.is_absolute() else value.as_posix(),)
+        # By value, a script's "from os import environ" would send all variables with a function.
+        for name in ("environ", "environb"):
+            if value is getattr(os, name, os.environ):
+                return getattr, (os, name)
         if isinstance(value, functools.cached_property):
             return functools.cached_property, (value.func,), {"attrname": value.attrname}
         if isinstance(value, _LRU_CACHE_WRAPPER) and not is_importable(value):

@@ -106,6 +106,14 @@ def to_local(portable: str) -> str:
     return portable if os.sep == "/" else str(Path(f"{portable[1:2]}:{portable[2:]}"))
 
 
+def read_change_time(info: os.stat_result) -> int:
+    """Return when a file last changed, in nanoseconds.
+
+    Moving or copying a file into place can keep its old modification time. Windows has no other.
+    """
+    return info.st_mtime_ns if os.name == "nt" else info.st_ctime_ns
+
+
 def is_installed(path: Path) -> bool:
     """Return whether a path belongs to Python, to an installed package or to Accord."""
     return not _SITE_DIRECTORY_NAMES.isdisjoint(path.parts) or any(
@@ -182,9 +190,9 @@ class Project:
         self.roots = list(dict.fromkeys(roots))
 
         self.files: dict[Path, tuple[int, int]] = {}
-        """The size and modification time of each file."""
+        """The size of each file, and its ``read_change_time``."""
         self.directories: dict[Path, int] = {}
-        """The modification time of each directory whose files are sent."""
+        """The ``read_change_time`` of each directory whose files are sent."""
         self.ignored_directories: list[Path] = []
         """The directories that Git ignores. They are created empty, because functions often write
         their results there.
@@ -223,17 +231,11 @@ class Project:
 
     def _add_directory(self, directory: Path, rules: _IgnoreRules, ancestors: set[Path]) -> None:
         rules = self._rules_by_directory[directory] = (*rules, *_read_rules(directory))
-        self.directories[directory] = directory.stat().st_mtime_ns
-        is_shared = directory in self.roots and _is_shared_dir(directory)
+        self.directories[directory] = read_change_time(directory.stat())
+        is_shared = self._is_shared(directory)
         for path in sorted(directory.iterdir()):
             is_dir = path.is_dir()
-            if is_shared and not (path.suffix == ".py" or os.access(path / "__init__.py", os.F_OK)):
-                reason = (
-                    f"only modules are sent from {directory}. Give the project its own directory"
-                )
-            else:
-                reason = _find_reason_to_skip(path, rules, is_dir=is_dir)
-            if reason:
+            if reason := self._choose_skip_reason(path, is_dir=is_dir, is_shared=is_shared):
                 self.skipped[path] = reason
                 if is_dir and reason.endswith(_IGNORED_REASON):
                     self._add_ignored_directory(path)
@@ -241,6 +243,14 @@ class Project:
                 self._add_file(path)
             elif path not in self.roots and (target := path.resolve()) not in ancestors:
                 self._add_directory(path, rules, {*ancestors, target})
+
+    def _is_shared(self, directory: Path) -> bool:
+        return directory in self.roots and _is_shared_dir(directory)
+
+    def _choose_skip_reason(self, path: Path, *, is_dir: bool, is_shared: bool) -> str:
+        if is_shared and not (path.suffix == ".py" or os.access(path / "__init__.py", os.F_OK)):
+            return f"only modules are sent from {path.parent}. Give the project its own directory"
+        return _find_reason_to_skip(path, self._rules_by_directory[path.parent], is_dir=is_dir)
 
     def _add_ignored_directory(self, directory: Path) -> None:
         # An empty package, or empty metadata, would be found in place of the real one.
@@ -260,7 +270,7 @@ class Project:
         if path in self.files:
             return
         info = path.stat()
-        self.files[path] = info.st_size, info.st_mtime_ns
+        self.files[path] = info.st_size, read_change_time(info)
         self._total_bytes += info.st_size
         if self._total_bytes > MAX_PROJECT_BYTES or len(self.files) > MAX_PROJECT_FILES:
             raise ProjectTooLarge(self._describe_excess())
@@ -303,10 +313,39 @@ class Project:
             info = path.stat()
         except OSError:
             return path in self.files or path in self.directories
-        is_same = self.files.get(path) == (info.st_size, info.st_mtime_ns) or (
-            self.directories.get(path) == info.st_mtime_ns
+        is_same = self.files.get(path) == (info.st_size, read_change_time(info)) or (
+            self.directories.get(path) == read_change_time(info)
         )
         return not is_same and self.contains(path) and not self._find_skip_reason(path)
+
+    def list_changes(self) -> set[Path]:
+        """Return the files and directories that were added or deleted since this scan, and the changed files.
+
+        The entries of a new directory are not listed.
+        """
+        changes = {path for path in self.files if self.has_changed(path)}
+        for directory in self.directories:
+            try:
+                changes.update(self._list_new_entries(directory))
+            except OSError:
+                changes.add(directory)
+        return changes
+
+    def _list_new_entries(self, directory: Path) -> Iterator[Path]:
+        if read_change_time(directory.stat()) == self.directories[directory]:
+            return
+        is_shared = self._is_shared(directory)
+        for path in directory.iterdir():
+            is_known = path in self.files or path in self.directories or path in self.skipped
+            if not (
+                is_known
+                or self._choose_skip_reason(path, is_dir=path.is_dir(), is_shared=is_shared)
+            ):
+                yield path
+
+    def is_edit(self, path: Path) -> bool:
+        """Return whether a changed path is a file that was sent and still exists."""
+        return path in self.files and os.path.lexists(path)
 
     def is_newer(self, older: Project, paths: set[Path], before_ns: int) -> bool:
         """Return whether one of ``paths`` changed or gained an entry after the scan ``older``, but no

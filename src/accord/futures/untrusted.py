@@ -15,7 +15,7 @@ from typing import Any
 from accord.client import Client
 from accord.futures.calls import PickledCall, RemoteError, RemoteTraceback, TaskFailed
 from accord.futures.missed_files import explain_untrusted_reads
-from accord.futures.outcomes import Deliverer, fetch_separate_reads, print_notice, split_records
+from accord.futures.outcomes import Deliverer, complete_accesses, print_notice, split_records
 from accord.futures.project import Project, to_portable
 from accord.futures.worker import plain, wire
 
@@ -39,6 +39,8 @@ class UntrustedDeliverer(Deliverer):
     Their files go to ``output_dir``/TASK, or nowhere if that is None.
     """
 
+    _IS_UNTRUSTED = True
+
     def __init__(self, output_dir: Path | None) -> None:
         super().__init__()
         self._output_dir = output_dir
@@ -53,7 +55,7 @@ class UntrustedDeliverer(Deliverer):
         if data is None:
             return [], None
         records = [_parse_record(bytes(data))]
-        fetch_separate_reads(client, task_id, records)
+        complete_accesses(client, task_id, records)
         return records, wire.Footer(initializer_error="")
 
     def _explain_missed_files(self, call: PickledCall, record: wire.CallRecord) -> str:

@@ -81,7 +81,7 @@ def test_prints_warnings_and_files_reach_the_caller(lab: Lab) -> None:
             with open(f"out/{n}.txt", "w") as new, open("log.txt", "a") as log:
                 new.write("x"), log.write("line\\n")
         def stray():
-            open("/tmp/lost.txt", "w").close()
+            open("/tmp/scratch.txt", "w").close()
             os.write(os.open("local.db", os.O_RDWR | os.O_CREAT), b"other")
             ctypes.CDLL(None).printf(b"step C")
             logging.getLogger("lab").info("a log record")
@@ -102,7 +102,6 @@ def test_prints_warnings_and_files_reach_the_caller(lab: Lab) -> None:
     assert stderr.count("from a child") == 3
     assert f"{lab.path}/main.py:7: RuntimeWarning: careful" in stderr
     assert (lab.path / "log.txt").read_text() == "old\n" + 3 * "line\n"
-    assert "stray() wrote /tmp/lost.txt, which stays in the sandbox" in stderr
     assert sorted(path.read_text() for path in lab.path.glob("local*.db")) == ["other", "precious"]
 
 

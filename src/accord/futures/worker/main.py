@@ -21,8 +21,11 @@ from types import FunctionType
 from typing import IO, Any
 
 from . import plain, wire
+from .programs import ProgramWatcher
 from .read_files import ReadFiles
+from .read_variables import ReadVariables
 from .serialization import Serializer
+from .stray_writes import StrayWrites
 from .written_files import WrittenFiles
 
 _RESPONSE_FD = 3
@@ -118,8 +121,14 @@ class FunctionWorker:
         if not self._setup["is_untrusted"]:
             warnings.showwarning = self._record_warning
 
-        self._written_files = WrittenFiles(self._root, str(work_dir / ".accord"))
+        self._written_files = WrittenFiles(self._root)
         self._read_files = ReadFiles(self._root, self._written_files)
+        self._read_files.is_paused = True
+        self._stray_writes = StrayWrites(self._root, self._read_files.translate)
+        self._read_files.is_paused = False
+        self._read_variables = ReadVariables(self._root)
+        self._programs = ProgramWatcher()
+
         self._function: tuple[wire.Payload | None, Any] = None, None
         self._initialized_globals: dict[str, Any] = {}
         """The names in ``__main__`` that the initializer uses. The caller's values must not replace them."""
@@ -176,7 +185,7 @@ class FunctionWorker:
             if self._setup["is_replicated"]:
                 del record["seconds"]
 
-            self._report_reads(record)
+            uses_programs = self._programs.collect()
             seconds += record.get("seconds", 0.0)
             is_last = (
                 summary is summaries[-1]
@@ -185,7 +194,13 @@ class FunctionWorker:
                 or self._output_bytes + len(record.get("value", b"")) > _MAX_GROUP_OUTPUT_BYTES
             )
 
-            self._complete(record, summary, max_output_bytes, scan=is_last)
+            accesses = self._collect_accesses(uses_programs=uses_programs)
+            bytes_left = self._complete(record, summary, max_output_bytes)
+            if is_last or uses_programs or self._written_files.has_changes:
+                reads = self._collect_files(record, summary, bytes_left)
+                self._read_files.collect_scanned(accesses, reads, uses_programs=uses_programs)
+            self._report_accesses(record, accesses)
+
             has_error |= "error" in record
             self._send(wire.SUMMARY_OUTPUT, json.dumps(summary).encode(), b"\n")
             self._send_record(record)
@@ -195,15 +210,20 @@ class FunctionWorker:
         self._send_record(wire.Footer(initializer_error=self._initializer_error))
         return int(has_error)
 
-    def _report_reads(self, record: wire.CallRecord) -> None:
-        """Tell the caller which paths the last call has read, listed or not found."""
+    def _collect_accesses(self, *, uses_programs: bool) -> wire.CallRecord:
+        """Return the paths and variables that the last call has accessed."""
+        accesses = wire.CallRecord(uses_programs=uses_programs)
+        self._read_files.collect(accesses)
+        self._read_variables.collect(accesses)
+        self._stray_writes.collect(accesses)
+        return accesses
+
+    def _report_accesses(self, record: wire.CallRecord, accesses: wire.CallRecord) -> None:
         if self._setup["is_replicated"] or self._setup["is_untrusted"]:
-            reads = wire.CallRecord()
-            self._read_files.collect(reads)
-            self._send(wire.READS_OUTPUT, plain.encode(reads), b"\n")
+            self._send(wire.READS_OUTPUT, plain.encode(accesses), b"\n")
             record["has_separate_reads"] = True
         else:
-            self._read_files.collect(record)
+            record.update(accesses)
 
     def _run_call(
         self, payload: wire.Payload, arguments: wire.Arguments, summary: wire.CallSummary
@@ -213,11 +233,13 @@ class FunctionWorker:
         try:
             function, args, kwargs = self._load_call(payload, arguments)
             self._read_files.keep_for_later_calls()
+            self._read_variables.keep_for_later_calls()
             started_at = _read_clock()  # imports are no part of the call's duration
             result = function(*args, **kwargs)
             record = {"value": self._dump_result(result)}
             summary["result"] = wire.summarize(result).replace(self._root, "")
         except BaseException as error:  # noqa: BLE001  # reported to the caller
+            self._stray_writes.note_error(error)
             record = self._describe_error(error)
         if os.getpid() != self._pid:  # a child that the call has forked must not respond too
             os._exit(int("error" in record))
@@ -286,14 +308,12 @@ class FunctionWorker:
             )
 
     def _complete(
-        self,
-        record: wire.CallRecord,
-        summary: wire.CallSummary,
-        max_output_bytes: int,
-        *,
-        scan: bool,
-    ) -> None:
-        """Add the call's warnings and files to its record, and keep that within the executor's limit."""
+        self, record: wire.CallRecord, summary: wire.CallSummary, max_output_bytes: int
+    ) -> int:
+        """Add the call's warnings to its record, and keep that within the executor's limit.
+
+        Return the bytes that are left for files.
+        """
         bytes_left = max_output_bytes - self._output_bytes - _OUTPUT_RESERVE_BYTES
         if self._setup["is_untrusted"]:
             bytes_left = bytes_left * 3 // 4  # Base64 encodes 3 bytes as 4.
@@ -312,10 +332,16 @@ class FunctionWorker:
 
         if self._warnings:
             record["warnings"], self._warnings = self._warnings, []
-        if scan or self._written_files.has_changes:
-            self._written_files.collect(record, bytes_left - len(record.get("value", b"")))
-            if record["files"]:
-                summary["files"] = [path for path, _, _ in record["files"]]
+        return bytes_left - len(record.get("value", b""))
+
+    def _collect_files(
+        self, record: wire.CallRecord, summary: wire.CallSummary, max_bytes: int
+    ) -> set[str] | None:
+        """Add the written files to a call's record. Return as ``WrittenFiles.collect`` does."""
+        reads = self._written_files.collect(record, max_bytes)
+        if record["files"]:
+            summary["files"] = [path for path, _, _ in record["files"]]
+        return reads
 
     def _send_record(self, record: wire.CallRecord | wire.Footer) -> None:
         data = plain.encode(record) if self._setup["is_untrusted"] else pickle.dumps(record)

@@ -1,8 +1,8 @@
 """Records which paths a remote function call reads, lists or fails to find in its sandbox.
 
 The caller compares them with its own files (``accord.futures.missed_files``), to notice a call that
-needed a file which was not sent. What C libraries and other programs read is not seen, except for
-SQLite databases.
+needed a file which was not sent. What C libraries and other programs read shows only in the files' access
+times, which ``written_files`` scans.
 """
 
 # ruff: noqa: PTH100, PTH208  # os.path, because pathlib is too slow for every open()
@@ -15,9 +15,9 @@ import re
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from types import FrameType
 from typing import Any
 
+from .callers import find_accessing_frame, is_own_code
 from .wire import JOBLIB_CODE_FILE, JOBLIB_STORE_MODULE, CallRecord, Listing, SandboxPath
 from .written_files import WrittenFiles
 
@@ -26,10 +26,6 @@ _MACHINE_PATH_PATTERN = re.compile(r"/(etc|proc|sys|dev(?!/shm/))/")
 """These directories describe the machine, so they are expected to differ."""
 _SYSTEM_PATH_PATTERN = re.compile(r"/(s?bin|dev|lib|lib64|run(?!/media/)|usr|var/cache|var/run)/")
 """Libraries search these directories for optional programs and resources."""
-_PATH_MODULES = frozenset(
-    {"genericpath", "glob", "os", "pathlib", "posixpath", __name__.partition(".")[0]}
-)
-"""These modules access files on behalf of the code that calls them."""
 _OVERWRITING_MODULES = frozenset({"PIL.Image", "shutil"})
 """These modules check whether their output file exists, but write the same content either way."""
 _STAT_FUNCTIONS = frozenset({"getsize", "stat", "__call__"})
@@ -69,6 +65,8 @@ class ReadFiles:
         self._missed: set[str] = set()
         self._probed: set[str] = set()
         """The missing paths that libraries have checked, which they often do just before a write."""
+        self._reported: set[str] = set()
+        """The ``_reads`` of all calls since the last scan."""
         self._glob_patterns: set[str] = set()
         self._listed: dict[str, set[str]] = {}
         """The patterns of the names that were looked for, by directory."""
@@ -126,23 +124,23 @@ class ReadFiles:
                 self._note_path(path, access)
 
     def _note_path(self, path: str, access: str) -> None:
-        frame, function, is_glob = _find_accessing_frame()
+        frame, function, is_glob = find_accessing_frame()
         module = frame.f_globals.get("__name__") or ""
         if module.startswith(_IMPORT_MODULES):
             return
 
         exists = self._access(path, os.F_OK)
-        is_own_code = module == "__main__" or frame.f_code.co_filename.startswith(self._root)
+        is_own = is_own_code(frame, self._root)
         is_mirrored = path.startswith(self._root + "/")
-        if not (is_own_code or is_mirrored) and _SYSTEM_PATH_PATTERN.match(f"{path}/"):
+        if not (is_own or is_mirrored) and _SYSTEM_PATH_PATTERN.match(f"{path}/"):
             return
         if module == JOBLIB_STORE_MODULE and path.endswith(f"/{JOBLIB_CODE_FILE}") and not exists:
             _add_bounded(self._missed, path)  # the caller may have a cache that it has not sent
-        if not is_own_code and path.endswith((".py", ".pyc")):  # as for a traceback
+        if not is_own and path.endswith((".py", ".pyc")):  # as for a traceback
             return
 
         if access == "stat":
-            reads_size = is_own_code and function in _STAT_FUNCTIONS
+            reads_size = is_own and function in _STAT_FUNCTIONS
             access = "read" if reads_size and not self._access(f"{path}/", os.F_OK) else "check"
         if access == "check" and exists:
             if is_mirrored:
@@ -152,7 +150,7 @@ class ReadFiles:
         is_search = access == "list" or not (exists or module in _OVERWRITING_MODULES)
         if is_mirrored and is_search:
             self._written_files.note_search(path)
-        if access == "check" and not is_own_code:
+        if access == "check" and not is_own:
             _add_bounded(self._probed, path)
             return
 
@@ -188,11 +186,12 @@ class ReadFiles:
         if self._found:
             record["found"] = sorted(path.removeprefix(self._root) for path in self._found.copy())
         if missed := self._startup_missed | self._list_missed():
-            record["missed"] = sorted(map(self._translate, missed))
+            record["missed"] = sorted(map(self.translate, missed))
         for path, patterns in (self._startup_listed | self._listed).items():
             with suppress(OSError):  # the call has removed the directory
-                listing: Listing = self._translate(path), sorted(patterns), os.listdir(path)
+                listing: Listing = self.translate(path), sorted(patterns), os.listdir(path)
                 record.setdefault("listings", []).append(listing)
+        self._reported |= self._reads
         self._reads = set()
         self._found = set()
         self._missed = set()
@@ -200,7 +199,22 @@ class ReadFiles:
         self._glob_patterns = set()
         self._listed = {}
 
-    def _translate(self, path: str) -> SandboxPath:
+    def collect_scanned(
+        self, record: CallRecord, paths: set[str] | None, *, uses_programs: bool
+    ) -> None:
+        """Add the files that a scan has found to be read to ``record``. None stands for any file."""
+        reported, self._reported = self._reported, set()
+        if paths is not None and not uses_programs:
+            # As in a local pool, a module that has been imported stays as it is.
+            paths = {path for path in paths - reported if not path.endswith((".py", ".so"))}
+
+        if paths is None or len(paths) > _MAX_PATHS_PER_CALL:
+            record["has_unknown_reads"] = True
+        elif paths:
+            record["scanned_reads"] = sorted(path.removeprefix(self._root) for path in paths)
+
+    def translate(self, path: str) -> SandboxPath:
+        """Return a path of the sandbox as the caller would name it."""
         if path.startswith(self._root + "/"):
             return path.removeprefix(self._root), True
         # Libraries keep their settings and caches in hidden directories of the home directory.
@@ -213,24 +227,3 @@ class ReadFiles:
 def _add_bounded(paths: set[str], path: str) -> None:
     if len(paths) < _MAX_PATHS_PER_CALL:
         paths.add(path)
-
-
-def _find_accessing_frame() -> tuple[FrameType, str, bool]:
-    """Return the frame of the code that accesses a path right now, the name of the function that it has
-    called, and whether that is a glob.
-    """
-    frame = sys._getframe()  # inspect is slow to import
-    called_function = ""
-    is_glob = False
-    while frame.f_back:
-        module = frame.f_globals.get("__name__") or ""
-        function = frame.f_code.co_name
-        if module.partition(".")[0] not in _PATH_MODULES:
-            break
-        if function == "resolve":  # its result does not depend on whether the path exists
-            break
-        if module == "glob" or function in ("glob", "rglob"):
-            is_glob = True
-        called_function = function
-        frame = frame.f_back
-    return frame, called_function, is_glob

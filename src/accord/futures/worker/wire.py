@@ -35,8 +35,8 @@ by its length.
 """
 READS_OUTPUT = "accord.uncompared"
 """The file with a line for each call whose ``CallRecord`` has ``has_separate_reads``. The line holds the
-record's ``missed``, ``listings`` and ``reads`` as plain values. They differ between the replicas of a task,
-and the server does not compare a file of this name.
+call's accesses as plain values. They differ between the replicas of a task, and the server does not compare a
+file of this name.
 """
 LENGTH_BYTES = 8
 _MAX_SUMMARY_CHARS = 160
@@ -93,6 +93,18 @@ class CallSummary(TypedDict, total=False):
     files: list[str]
 
 
+class VariableReads(TypedDict):
+    """The environment variables that a call has read, including in imports and initializers."""
+
+    read: list[str]
+    missed: list[str]
+    """Those that the user's own code has asked for, and that were not set."""
+    assigned: dict[str, int]
+    """The ``hash_variable`` of each one that the worker's code has set itself."""
+    has_listed: bool
+    """True if the call has iterated over all of them."""
+
+
 class CallRecord(TypedDict, total=False):
     """The outcome of a call."""
 
@@ -117,16 +129,30 @@ class CallRecord(TypedDict, total=False):
     """The files that the call has deleted or renamed. The caller keeps them."""
     oversized: list[str]
     """The written files that are too large to be sent back."""
+    notices: list[str]
+    """Messages about effects of the call that do not reach the caller."""
+    has_separate_reads: bool
+    """True if the remaining fields, the call's *accesses*, are in the file ``READS_OUTPUT`` instead."""
+
     missed: list[SandboxPath]
     listings: list[Listing]
     reads: list[str]
     """The files that the call has read or failed to find, and the directories that it has listed."""
     found: list[str]
     """The paths of which the call has only checked that they exist."""
-    has_separate_reads: bool
-    """True if ``missed``, ``listings``, ``reads`` and ``found`` are in the file ``READS_OUTPUT`` instead."""
-    notices: list[str]
-    """Messages about effects of the call that do not reach the caller."""
+    scanned_reads: list[str]
+    """The files that C code or a program has read since the last record with ``files``. Any call since then
+    may have been the reader.
+    """
+    has_unknown_reads: bool
+    """True if those calls may have read any file."""
+    uses_programs: bool
+    """True if the call had a child process, which may have looked for any file and read any variable."""
+    variables: VariableReads
+    stray_writes: list[SandboxPath]
+    """The paths that the call has failed to write, or has written where they may not come back."""
+    temporary_files: list[str]
+    """Files that the call has left in a temporary directory, relative to that."""
 
 
 class Footer(TypedDict):
@@ -142,6 +168,11 @@ def read_checksum(path: str | PurePath) -> int:
         while chunk := file.read(_CHUNK_BYTES):
             checksum = zlib.crc32(chunk, checksum)
     return checksum
+
+
+def hash_variable(value: str) -> int:
+    """Return a number by which to compare the values of environment variables without sending them."""
+    return zlib.crc32(value.encode("utf-8", "backslashreplace"))
 
 
 class _ShortRepr(reprlib.Repr):

@@ -1,32 +1,34 @@
-"""Finds the files that function calls write in the sandbox, to send them back to the caller or warn
-that they are lost.
+"""Finds the files that function calls write in the copy of the project, to send them back to the caller.
+
+The same scan finds the files that any code has read: their access time is kept at zero until then.
 """
 
-# ruff: noqa: PTH100, PTH110, PTH112, PTH113, PTH123  # os.path, because pathlib is too slow for a scan after every call
+# ruff: noqa: PTH100, PTH110, PTH112, PTH123  # os.path, because pathlib is too slow for a scan after every call
 
 from __future__ import annotations
 
 import os
 import sys
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from stat import S_ISREG
 from typing import Any
 
 from .wire import JOBLIB_CODE_FILE, CallRecord, read_checksum
 
-_WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
+WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 _MAX_NOTICES = 20
 
 
 class WrittenFiles:
-    """Watches ``root``, the copy of the caller's files, and what Python code opens for writing elsewhere."""
+    """Watches ``root``, the copy of the caller's files."""
 
-    def __init__(self, root: str, own_dir: str) -> None:
+    def __init__(self, root: str) -> None:
         self._root = root
-        self._own_dir = own_dir
         self._stat = os.stat  # ReadFiles replaces it with a function that calls this object
+        self._accessed: set[str] = set()
+        """The files whose access time was not zero in the last scan."""
         self._known = dict(self._scan(root))
         self._opened: dict[str, str] = {}
         """How each path was written since the last ``collect``."""
@@ -40,7 +42,26 @@ class WrittenFiles:
         """The checksum of each file's version that was last received from the caller or sent to it."""
         self.written_bytes = 0
         """The total size of the files that calls have created or changed."""
+        self._reset_access_times(self._known)
+        self._has_access_times = self._probe_access_times()
         sys.addaudithook(self._audit)
+
+    def _reset_access_times(self, paths: Iterable[str]) -> None:
+        for path in paths:
+            with suppress(OSError):  # it is gone, or is a link to a file of the system
+                os.utime(path, ns=(0, self._stat(path).st_mtime_ns))
+
+    def _probe_access_times(self) -> bool:
+        """Return whether the file system records reads. This module's own source is on it too."""
+        self._reset_access_times([__file__])
+        read_checksum(__file__)
+        return self._was_accessed(__file__) and not any(map(self._was_accessed, self._known))
+
+    def _was_accessed(self, path: str) -> bool:
+        try:
+            return self._stat(path).st_atime_ns != 0
+        except OSError:
+            return False
 
     @property
     def has_changes(self) -> bool:
@@ -48,7 +69,7 @@ class WrittenFiles:
         return bool(self._opened)
 
     def _audit(self, event: str, args: tuple[Any, ...]) -> None:
-        if event == "open" and args[2] & _WRITE_FLAGS:
+        if event == "open" and args[2] & WRITE_FLAGS:
             path = args[0]
             flags = args[2]
             if flags & os.O_EXCL:  # it succeeds only because the file is missing
@@ -84,7 +105,10 @@ class WrittenFiles:
             if path.startswith(self._root + "/") and not os.path.exists(path):
                 self.note_search(path)
                 self._opened[path] = how
-        elif not path.startswith(self._own_dir) and self._opened.get(path) != "replace":
+        elif path.startswith(self._root + "/") and self._opened.get(path) != "replace":
+            # After this write, a scan cannot tell whether the old content was read.
+            if how == "replace" and path in self._known and self._was_accessed(path):
+                self.note_read(path)
             self._opened[path] = how
             if how == "append":
                 self._appended.add(path)
@@ -114,13 +138,18 @@ class WrittenFiles:
                         yield from self._scan(entry.path)
                 elif entry.is_file():
                     info = entry.stat()
+                    if info.st_atime_ns:
+                        self._accessed.add(entry.path)
                     yield entry.path, (info.st_size, info.st_mtime_ns)
 
-    def collect(self, record: CallRecord, max_bytes: int) -> None:
+    def collect(self, record: CallRecord, max_bytes: int) -> set[str] | None:
         """Add the file changes since the last ``collect`` to a call's outcome, with at most
         ``max_bytes`` of data.
+
+        Return the files whose earlier content has been read since then, or None if that is not known.
         """
         opened, self._opened = self._opened, {}
+        self._accessed = set()
         before, self._known = self._known, dict(self._scan(self._root))
 
         files = [
@@ -128,13 +157,8 @@ class WrittenFiles:
             for path, how in opened.items()
             if how == "mkdir" and os.path.isdir(path) and "/." not in path[len(self._root) :]
         ]
-        notices = [
-            f"wrote {path}, which stays in the sandbox. Use a path inside the project"
-            for path in opened
-            if not path.startswith((self._root + "/", "/dev/", "/proc/"))
-            and "/." not in path  # libraries keep caches in hidden directories
-            and os.path.isfile(path)
-        ]
+        notices = []
+        reads = {path for path in self._accessed & before.keys() if opened.get(path) != "replace"}
 
         # joblib deletes the results of a function that has changed, and so does the caller.
         code_files = [path for path in opened if path.endswith(f"/{JOBLIB_CODE_FILE}")]
@@ -148,6 +172,7 @@ class WrittenFiles:
         for path, state in sorted(self._known.items()):
             if before.get(path) == state and opened.get(path) != "replace":
                 continue
+            self._accessed.add(path)  # it is about to be read
             old_size = before[path][0] if path in before else 0
             how = self._classify_write(path, opened, old_size)
             self.written_bytes += state[0] - old_size
@@ -177,6 +202,9 @@ class WrittenFiles:
             notices[_MAX_NOTICES:] = [f"changed {len(notices) - _MAX_NOTICES} more files in vain"]
         record["files"] = files
         record["notices"] = notices
+
+        self._reset_access_times(self._accessed)
+        return reads if self._has_access_times else None
 
     def _classify_write(self, path: str, opened: dict[str, str], old_size: int) -> str:
         """Return ``modify`` unless a write is known not to depend on the file's earlier version."""
