@@ -19,6 +19,7 @@ from typing import NamedTuple
 import msgspec
 
 from accord.apps.autoscale.settings import SLURM_STOP_SECONDS, PoolSettings
+from accord.boot.services import service_environment
 from accord.config import NodeSettings, Settings, dump
 from accord.core.model.errors import Unavailable
 from accord.core.model.failures import exponential_delay
@@ -234,8 +235,11 @@ class SlurmScaler:
 
     def _run(self, program: str, *arguments: str, script: str = "") -> str:
         """Run a Slurm command and return its output. Raises Unavailable with Slurm's own message."""
+        # A job inherits the environment of sbatch, and an executor must not get the bucket's keys.
+        inherited = service_environment(uses_bucket=False)
         # These variables would filter the jobs that are listed or cancelled.
-        env = {k: v for k, v in os.environ.items() if not k.startswith(("SQUEUE_", "SCANCEL_"))}
+        env = {k: v for k, v in inherited.items() if not k.startswith(("SQUEUE_", "SCANCEL_"))}
+
         try:
             completed = subprocess.run(
                 [program, *arguments],
