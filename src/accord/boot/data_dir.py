@@ -13,6 +13,7 @@ import msgspec
 
 from accord.boot import pidfile
 from accord.boot.errors import AlreadyRunning, BootError
+from accord.boot.host_file import HEARTBEAT_TIMEOUT_SECONDS, HostFile
 from accord.boot.pidfile import PidFile
 from accord.config import Settings, format_address
 from accord.system.linux_constants import O_PATH
@@ -96,6 +97,7 @@ class DataLayout(msgspec.Struct, frozen=True):
         Enter it before changing anything that a running server uses: certificates, logs,
         configuration, the store's schema. Raises AlreadyRunning.
         """
+        self.check_host()
         self.create_dirs()
         lock = self.lock("boot")
         pid_file = self.pid_file("boot")
@@ -109,11 +111,25 @@ class DataLayout(msgspec.Struct, frozen=True):
             self.url_file.unlink(missing_ok=True)  # stale if the last owner was killed
             if identity := pidfile.identify_process(os.getpid()):
                 pid_file.write(identity)
-            yield
+            with self._host_file.hold():
+                yield
         finally:
             self.url_file.unlink(missing_ok=True)
             pid_file.clear()
             lock.release()
+
+    @property
+    def _host_file(self) -> HostFile:
+        return HostFile(self.run_dir / "host")
+
+    def check_host(self) -> None:
+        """Raise AlreadyRunning if another host has claimed the directory. Call it before you open SQLite."""
+        if host := self._host_file.find_other_host(self.lock("boot").is_held):
+            raise AlreadyRunning(
+                f"Accord is running in {self.root} on the host {host}, and access from another host can "
+                f"corrupt its database. Run this command on {host}. If that host has crashed, try again "
+                f"in {HEARTBEAT_TIMEOUT_SECONDS:.0f} seconds."
+            )
 
     def service_dir(self, service: str) -> Path:
         """Return the directory for a service's socket. The service may own it, unlike ``run_dir``."""
@@ -184,6 +200,12 @@ class FileLock:
             raise
         self._fd = fd
         return True
+
+    def is_held(self) -> bool:
+        """Return whether somebody else holds the lock."""
+        is_free = self.acquire()
+        self.release()
+        return not is_free
 
     def release(self) -> None:
         """Release the lock. Idempotent. The file stays: after an unlink, two processes could lock

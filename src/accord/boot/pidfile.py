@@ -38,10 +38,11 @@ def identify_process(pid: int) -> ProcessIdentity | None:
     fields = stat.rpartition(")")[2].split()
     if fields[_STAT_STATE_INDEX] in "ZX":
         return None
-    return ProcessIdentity(pid=pid, start=int(fields[_STAT_START_TIME_INDEX]), boot=_boot_id())
+    return ProcessIdentity(pid=pid, start=int(fields[_STAT_START_TIME_INDEX]), boot=read_boot_id())
 
 
-def _boot_id() -> str:
+def read_boot_id() -> str:
+    """Return what tells this run of the kernel from all others."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
     except FileNotFoundError:  # gVisor has only the time of the boot

@@ -214,6 +214,8 @@ def load_server_settings(
                 f"{missing} yet, so its data are created. For another server, specify --data"
             )
 
+    if not settings.node.role:
+        layout.check_host()
     layout.create_dirs()
     return settings
 

@@ -417,6 +417,7 @@ def maintain(
             f"There is no Accord server in {layout.root}. Specify its directory with --data."
         )
 
+    layout.check_host()
     lock = layout.lock(service)
     if not lock.acquire():
         print_progress(
