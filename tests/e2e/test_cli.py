@@ -418,10 +418,17 @@ def test_secret_env_is_visible_only_to_the_program(server):
     )
 
 
-def test_pool_commands_warn_when_a_pool_opens_to_everyone(server):
-    def change(*words):
-        return accord(server, "executor", "pool", *words, "--user", "nobody").stderr.decode()
+def test_pool_commands_say_that_a_pool_stays_closed_and_open_it(server):
+    def run(*words):
+        completed = accord(server, "executor", "pool", *words)
+        assert completed.returncode == 0
+        return (completed.stdout + completed.stderr).decode()
 
-    assert "everyone" not in change("assign", "first", "--force")
-    assert "Pool first now runs everyone's work" in change("assign", "second", "--force")
-    assert "Pool second now runs everyone's work" in change("unassign", "second")
+    assert "pool open" not in run("assign", "first", "--force", "--user", "nobody")
+    assert "pool open first" in run("assign", "second", "--force", "--user", "nobody")
+    assert "pool open second" in run("unassign", "second", "--user", "nobody")
+    assert run("assignments").count("nothing") == 2
+
+    for pool in ("first", "second"):
+        run("open", pool)
+    assert "nothing" not in run("assignments")

@@ -658,7 +658,7 @@ class Client(CourseMethods):
     ) -> str:
         """Let the work of a user or course run only in a pool, which then runs only assigned work.
 
-        Returns a warning if their previous pool is now open to everyone, or else an empty string.
+        Returns a warning if their previous pool now runs nothing, or else an empty string.
 
         Raises Forbidden unless you are an administrator. Raises NotFound if the pool, user or course does
         not exist yet, unless ``force`` is set.
@@ -670,12 +670,19 @@ class Client(CourseMethods):
     def unassign_from_pool(self, pool: str, kind: Literal["user", "course"], name: str) -> str:
         """End the assignment of a user or course to a pool, if it exists.
 
-        Returns a warning if the pool is now open to everyone, or else an empty string.
+        Returns a warning if the pool now runs nothing until ``open_pool``, or else an empty string.
 
         Raises Forbidden unless you are an administrator, and Invalid if the assignment is to another pool.
         """
         path = f"/api/v1/pool-assignments/{quote(pool, safe='')}/{kind}s/{quote(name, safe='')}"
         return str(self._http.json("DELETE", path, idempotent=True).get("warning", ""))
+
+    def open_pool(self, pool: str) -> None:
+        """Let a pool that has lost its last assignment run everyone's work, with its executors' credentials.
+
+        Raises Forbidden unless you are an administrator, NotFound, and Invalid if it has assignments.
+        """
+        self._http.json("POST", f"/api/v1/pool-assignments/{quote(pool, safe='')}/open")
 
     def mcp(self, message: str, *, idempotent: bool = False) -> str:
         """Send a Model Context Protocol message and return the response, empty for a notification.

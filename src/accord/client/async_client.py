@@ -320,6 +320,7 @@ class AsyncClient:
     pool_assignments = _wrap_method(Client.pool_assignments)
     assign_to_pool = _wrap_method(Client.assign_to_pool)
     unassign_from_pool = _wrap_method(Client.unassign_from_pool)
+    open_pool = _wrap_method(Client.open_pool)
     mcp = _wrap_method(Client.mcp)
     health = _wrap_method(Client.health)
     courses = _wrap_method(Client.courses)

@@ -273,6 +273,8 @@ class AssignedPool(TypedDict):
     users: Sequence[str]
     courses: Sequence[str]
     executors: Sequence[str]
+    is_dedicated: bool
+    """Whether it runs only assigned work. Without assignments, it then runs nothing until it is opened."""
 
 
 class AutograderTest(TypedDict):

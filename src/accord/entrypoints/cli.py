@@ -60,6 +60,7 @@ KERNEL_COMMANDS = (
     CliCommand("executor delete", "accord.cli.admin.executors:delete"),
     CliCommand("executor pool assign", "accord.cli.admin.pools:assign"),
     CliCommand("executor pool unassign", "accord.cli.admin.pools:unassign"),
+    CliCommand("executor pool open", "accord.cli.admin.pools:open_pool"),
     CliCommand("executor pool assignments", "accord.cli.admin.pools:list_assignments"),
     CliCommand("node join", "accord.cli.admin.node:join", _ALL_SETTINGS_OWN_HELP),
     CliCommand("node leave", "accord.cli.admin.node:leave"),

@@ -569,7 +569,14 @@ class PoolAssignmentCalls(Protocol):
 
         Every replica that is sent after the call follows the new assignments. Raises NotFound for an
         unknown pool, user or course, unless the change is forced. Raises Invalid for a bad name, or if
-        the assignment to end is to another pool.
+        the assignment to end is to another pool. A pool that loses its last assignment stays closed.
+        """
+
+    @rpc(callers=GATEWAYS, retry=never, visibility=HIDDEN, needs_leader=always)
+    def open_pool(self, pool: str) -> PoolAssignments:
+        """Let a pool without assignments take shared work, and return all assignments.
+
+        Raises NotFound for an unknown pool, and Invalid for a bad name or if the pool has assignments.
         """
 
 

@@ -709,6 +709,9 @@ service Judicator {
   /** Apply a PoolChange document, and return the PoolAssignments document. */
   binary change_pool_assignment(1: binary change) throws (1: Fault fault)
 
+  /** Let a pool without assignments take shared work, and return the PoolAssignments document. */
+  binary open_pool(1: string pool) throws (1: Fault fault)
+
   void revoke_token(1: string token_id) throws (1: Fault fault)
 
   /** The etcd and MongoDB members; empty on a single-machine server. */

@@ -736,6 +736,15 @@ class Examples:
         changed = self.client.change_pool_assignment(msgpack.encode(change))
         assert msgpack.decode(changed)["courses"] == {"final": "exam"}
 
+    def open_pool(self) -> None:
+        change = {"pool": "lab", "kind": "course", "name": "lab", "is_forced": True}
+        self.client.change_pool_assignment(msgpack.encode(change))
+        changed = self.client.change_pool_assignment(
+            msgpack.encode(change | {"is_assigned": False})
+        )
+        assert msgpack.decode(changed)["closed"] == ["lab"]
+        assert "closed" not in msgpack.decode(self.client.open_pool("lab"))
+
     def revoke_token(self) -> None:
         token = self.make_token()
         self.client.revoke_token(token.id)

@@ -23,8 +23,10 @@ from accord.core.model.ids import Digest, ProblemName, TaskId, UserName
 from accord.core.model.result import Content
 from accord.core.model.serialization import encode
 from accord.core.model.spec import Environment, Image
+from accord.core.scheduling.pools import PoolAssignments
 from accord.entrypoints.cli import build_app
 from accord.judicator.handlers.environments import ENVIRONMENT_KEY_PREFIX
+from accord.judicator.records.pools import ASSIGNMENTS_KEY, read_assignments
 from accord.stores.factory import open_storage
 from tests.support.samples import succeeded, task, task_id
 from tests.support.store_writes import add_tasks
@@ -178,3 +180,16 @@ def test_verification_names_what_uses_a_missing_file(tmp_path, capsys):
         accord("admin", "verify-store", "--data", tmp_path)
     users = "environment numpy of ann, problem sum, snapshot base of ann, workspace w1 of ann"
     assert capsys.readouterr().out == f"File {lost.digest} is missing. Used by: {users}\n"
+
+
+def test_a_backup_from_before_an_assignment_does_not_open_its_pool(tmp_path: Path) -> None:
+    settings = Settings(data=str(tmp_path / "data"))
+    with open_storage(settings) as (store, _):
+        accord("admin", "backup", tmp_path / "old.tar.gz", "--data", settings.data)
+        store.put_if_absent(ASSIGNMENTS_KEY, encode(PoolAssignments(users={"ada": "lab"})))
+
+    accord("admin", "restore", tmp_path / "old.tar.gz", "--data", settings.data, "--force")
+
+    with open_storage(settings) as (store, _):
+        assignments = read_assignments(store)
+    assert (assignments.users, assignments.dedicated_pools) == ({}, {"lab"})

@@ -188,15 +188,34 @@ def test_whole_backlog_moves_even_if_the_leader_restarts(world: JudicatorHarness
     assert [*world.store.queues()] == [ready_queue_of(world.add(user="bob"))]
 
 
-def test_pool_without_assignments_is_shared_again(world: JudicatorHarness) -> None:
+def test_pool_without_assignments_stays_closed_until_it_is_opened(world: JudicatorHarness) -> None:
     shared, exam = join(world.judicator, "shared"), join(world.judicator, "e", "exam")
     own, other = world.add(), world.add(user="bob")
     with pytest.raises(Invalid, match="assigned to pool exam"):
         assign(world.judicator, "lab", "alice", is_assigned=False)
     assign(world.judicator, "exam", "alice", is_assigned=False)
+    assert not poll_ids(exam)
+    assert not poll_ids(join(world.judicator, "later", "exam"))
+
+    world.judicator.open_pool("exam")
     assert poll_ids(exam) == [other.id]
     world.work()
     assert poll_ids(shared) == [own.id]
+
+
+def test_pool_stays_closed_if_its_user_moves_and_a_new_judicator_starts(
+    world: JudicatorHarness,
+) -> None:
+    assign(world.judicator, "lab", "alice")
+    world.new_judicator()
+    task = world.add(user="bob")
+    exam = join(world.judicator, "e", "exam")
+    assert not poll_ids(exam)
+
+    assign(world.judicator, "exam", "bob")
+    world.work()
+    assert poll_ids(exam) == [task.id]
+    assert world.judicator.pool_assignments().closed == ()
 
 
 def test_backlog_of_another_pool_is_not_read(

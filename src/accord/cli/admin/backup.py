@@ -8,7 +8,7 @@ import sys
 import tempfile
 from collections import ChainMap
 from collections.abc import Callable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -24,7 +24,7 @@ from accord.cli.errors import EXIT_UNAVAILABLE, CliError
 from accord.cli.options import Config, Data, Json
 from accord.cli.output import escape_unprintable, print_json
 from accord.config import Settings
-from accord.core.model.errors import Unavailable
+from accord.core.model.errors import Corrupt, Unavailable
 from accord.ports.store import Store
 from accord.system.clock import SystemClock
 from accord.system.disk import open_replacement, sync_directory
@@ -288,6 +288,7 @@ def restore(
 
       accord admin restore accord.tar.gz --data /var/lib/accord
     """
+    from accord.judicator.records.pools import keep_dedicated
     from accord.stores import backup as service
     from accord.stores.factory import open_restore_target
     from accord.stores.old_formats.migration import migrate_restored_documents
@@ -309,9 +310,11 @@ def restore(
 
             if not settings.node.role:
                 stack.enter_context(data_dir_layout(Path(settings.data)).claim())
+            dedicated_pools = _list_dedicated_pools(settings)
             store, blobs, proceed = stack.enter_context(open_restore_target(settings, force=force))
             service.restore_backup(name, store, blobs, proceed, source)
             migrate_restored_documents(store, blobs, SystemClock(), header.format)
+            keep_dedicated(store, dedicated_pools)
             if settings.node.role:
                 _copy_node_records_to_etcd(settings, store)
 
@@ -335,6 +338,17 @@ def restore(
 
     if check and contents.lacks.is_found:
         raise CliError("The backup lacks what is listed above. The rest can be restored.")
+
+
+def _list_dedicated_pools(settings: Settings) -> frozenset[str]:
+    """Return the pools that a restore must not open. A lost or damaged store names none."""
+    from accord.judicator.records.pools import read_assignments
+    from accord.stores.factory import open_store, store_path
+
+    if settings.node.role or store_path(settings).exists():
+        with suppress(Corrupt), closing(open_store(settings)) as store:
+            return read_assignments(store).dedicated_pools
+    return frozenset()
 
 
 def _open_backup(file: Path, stack: ExitStack) -> IO[bytes]:

@@ -11,6 +11,7 @@ from accord.cli.connection import connect, print_progress
 from accord.cli.errors import EXIT_USAGE, CliError, print_error
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import print_json_or_table
+from accord.client.responses import AssignedPool
 
 PoolName = Annotated[str, Argument(help="The name of the pool.")]
 Users = Annotated[list[str] | None, Option(metavar="NAME", help="A user. Can be repeated.")]
@@ -61,7 +62,7 @@ def unassign(
 ) -> None:
     """Let the work of users or courses run on the shared executors again.
 
-    A pool that loses its last assignment takes shared work too.
+    A pool that loses its last assignment runs nothing, until you open it.
 
     Example: accord executor pool unassign exam --course cs101
     """
@@ -82,6 +83,24 @@ def unassign(
                 print_error(warning)
 
 
+def open_pool(pool: PoolName, url: Url = None, token: Token = None) -> None:
+    """Let a pool that has lost its last assignment run everyone's work.
+
+    Every user of workspaces can then pull images with the registry credentials of its executors.
+
+    Example: accord executor pool open exam
+    """
+    with connect(url, token) as client:
+        client.open_pool(pool)
+    print(f"pool {pool} runs shared work")
+
+
+def _describe_work(pool: AssignedPool) -> str:
+    if pool["users"] or pool["courses"]:
+        return "assigned work"
+    return "nothing" if pool["is_dedicated"] else "shared work"
+
+
 def list_assignments(json: Json = False, url: Url = None, token: Token = None) -> None:
     """List the users, courses and executors of each pool."""
     with connect(url, token) as client:
@@ -89,7 +108,7 @@ def list_assignments(json: Json = False, url: Url = None, token: Token = None) -
     rows = [
         (
             pool["name"],
-            "assigned work" if pool["users"] or pool["courses"] else "shared work",
+            _describe_work(pool),
             " ".join(pool["users"]),
             " ".join(pool["courses"]),
             len(pool["executors"]),

@@ -1,18 +1,19 @@
 """Which pool a piece of work belongs to, and which pool's work an executor takes.
 
 An administrator assigns users and courses to pools. A pool with assignments is *dedicated*: it runs only
-that work. All other work is *shared* among the remaining executors. ``matching.is_in_pool`` compares the
-two sides.
+that work. If it loses its last one, it stays dedicated and runs nothing, until an administrator *opens* it.
+All other work is *shared* among the remaining executors. ``matching.is_in_pool`` compares the two sides.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 from msgspec.structs import replace
 
+from accord.core.model.errors import Invalid
 from accord.core.model.ids import UserName
 from accord.core.model.task import NewTask, Task
 from accord.core.scheduling.executor import Executor
@@ -48,10 +49,16 @@ class PoolAssignments(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     """The number of changes so far."""
     applied_revision: int = 0
     """The latest revision after which all unfinished tasks have been moved to their pools."""
+    closed: tuple[str, ...] = ()
+    """The pools that have lost their last assignment, and have not been opened since."""
+
+    @property
+    def assigned_pools(self) -> frozenset[str]:
+        return frozenset((*self.users.values(), *self.courses.values()))
 
     @property
     def dedicated_pools(self) -> frozenset[str]:
-        return frozenset((*self.users.values(), *self.courses.values()))
+        return self.assigned_pools.union(self.closed)
 
     def select(self, kind: AssigneeKind) -> Mapping[str, str]:
         return self.users if kind is AssigneeKind.USER else self.courses
@@ -96,7 +103,9 @@ class PoolAssignments(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     def mark_executor(self, executor: Executor) -> Executor:
         """Return the executor with the right ``is_dedicated``, or ``executor`` itself if it has that."""
         pool = executor.info.pool
-        is_dedicated = bool(pool) and (pool in self.courses.values() or pool in self.users.values())
+        is_dedicated = bool(pool) and (
+            pool in self.closed or pool in self.courses.values() or pool in self.users.values()
+        )
         if is_dedicated == executor.is_dedicated:
             return executor
         return replace(executor, is_dedicated=is_dedicated)
@@ -110,9 +119,29 @@ class PoolAssignments(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
             pools[change.name] = change.pool
         if pools == self.select(change.kind):
             return self
+
         if change.kind is AssigneeKind.USER:
-            return replace(self, users=pools, revision=self.revision + 1)
-        return replace(self, courses=pools, revision=self.revision + 1)
+            changed = replace(self, users=pools)
+        else:
+            changed = replace(self, courses=pools)
+        return changed.keep_dedicated(self.dedicated_pools)
+
+    def keep_dedicated(self, pools: Collection[str]) -> PoolAssignments:
+        """Return the next revision, in which those of the pools that have no assignment are closed."""
+        closed = {*self.closed, *pools} - self.assigned_pools
+        return replace(self, closed=tuple(sorted(closed)), revision=self.revision + 1)
+
+    def open(self, pool: str) -> PoolAssignments:
+        """Return the assignments in which a pool takes shared work. Raises Invalid if it has some."""
+        if pool in self.assigned_pools:
+            raise Invalid(
+                f"Pool {pool} still has assignments. End them first: accord executor pool unassign {pool}",
+                field="pool",
+            )
+        if pool not in self.closed:
+            return self
+        closed = tuple(name for name in self.closed if name != pool)
+        return replace(self, closed=closed, revision=self.revision + 1)
 
 
 def describe_executors(pool: str) -> str:
@@ -120,13 +149,13 @@ def describe_executors(pool: str) -> str:
     return f"in pool {pool}" if pool else "for work that is not assigned to a pool"
 
 
-def explain_opened_pools(before: PoolAssignments, after: PoolAssignments) -> str:
+def explain_closed_pools(before: PoolAssignments, after: PoolAssignments) -> str:
     """Return a warning about the pools that have lost their last assignment, or an empty string."""
     return " ".join(
-        f"Pool {pool} now runs everyone's work, because it has no assignment left. Every user of "
-        "workspaces can pull with its executors' workspaces.registry_credentials. To prevent that, assign "
-        "a user or course to it, stop its executors, or remove their credentials."
-        for pool in sorted(before.dedicated_pools - after.dedicated_pools)
+        f"Pool {pool} has no assignment left, so its executors run nothing. To give them everyone's work, "
+        f"first remove any credentials that not everyone may use, and run: accord executor pool open {pool}"
+        for pool in after.closed
+        if pool not in before.closed
     )
 
 

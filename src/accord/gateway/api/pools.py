@@ -13,7 +13,7 @@ from accord.core.scheduling.pools import (
     AssigneeKind,
     PoolAssignments,
     PoolChange,
-    explain_opened_pools,
+    explain_closed_pools,
 )
 from accord.gateway.api.responses import API_PREFIX, json_response
 from accord.gateway.http.auth import current_caller, current_services
@@ -25,10 +25,15 @@ api = api_blueprint("pool_assignments", "Pools", API_PREFIX)
 _KINDS = {"users": AssigneeKind.USER, "courses": AssigneeKind.COURSE}
 
 
-class AssigneePath(BaseModel):
-    """Identifies a pool, and a user or course."""
+class AssignedPoolPath(BaseModel):
+    """Identifies a pool."""
 
     name: str = Field(description="The pool's name.")
+
+
+class AssigneePath(AssignedPoolPath):
+    """Identifies a pool, and a user or course."""
+
     kind: Literal["users", "courses"]
     assignee: str = Field(description="The name of the user or course.")
 
@@ -44,16 +49,20 @@ class AssignQuery(BaseModel):
 
 
 class AssignedPoolOut(BaseModel):
-    """A pool with its assignments and executors. Without assignments, it takes shared work."""
+    """A pool with its assignments and executors."""
 
     name: str
     users: list[str]
     courses: list[str]
     executors: list[str] = Field(description="Its executors that are not lost.")
+    is_dedicated: bool = Field(
+        description="Whether it runs only assigned work. That stays so after its last assignment has "
+        "ended, until it is opened."
+    )
 
 
 class PoolAssignmentsOut(BaseModel):
-    """The pools that have assignments or executors, by name."""
+    """The pools that are dedicated or have executors, by name."""
 
     items: list[AssignedPoolOut]
 
@@ -62,12 +71,12 @@ class PoolChangeOut(PoolAssignmentsOut):
     """The pools after a change."""
 
     warning: str = Field(
-        description="Empty unless a pool has lost its last assignment, and so is open to everyone."
+        description="Empty unless a pool has lost its last assignment, and so runs nothing."
     )
 
 
 def list_assigned_pools() -> list[AssignedPoolOut]:
-    """Return the pools that have assignments or executors. Raises Forbidden."""
+    """Return the pools that are dedicated or have executors. Raises Forbidden."""
     current_caller().require_role(Role.ADMIN)
     return _describe_pools(current_services().judicator.pool_assignments())
 
@@ -78,14 +87,16 @@ def _describe_pools(assignments: PoolAssignments) -> list[AssignedPoolOut]:
         for executor in current_services().judicator.executors()
         if executor.info.pool and executor.state is not ExecutorState.LOST
     }
+    dedicated_pools = assignments.dedicated_pools
     return [
         AssignedPoolOut(
             name=name,
             users=sorted(user for user, pool in assignments.users.items() if pool == name),
             courses=sorted(course for course, pool in assignments.courses.items() if pool == name),
             executors=sorted(executor for executor, pool in executors.items() if pool == name),
+            is_dedicated=name in dedicated_pools,
         )
-        for name in sorted({*assignments.dedicated_pools, *executors.values()})
+        for name in sorted({*dedicated_pools, *executors.values()})
     ]
 
 
@@ -102,7 +113,7 @@ def _change(path: AssigneePath, *, is_assigned: bool, is_forced: bool = False) -
     judicator = current_services().judicator
     before = judicator.pool_assignments()
     after = judicator.change_pool_assignment(change)
-    warning = explain_opened_pools(before, after)
+    warning = explain_closed_pools(before, after)
     return json_response(PoolChangeOut(items=_describe_pools(after), warning=warning))
 
 
@@ -135,3 +146,16 @@ def assign(path: AssigneePath, query: AssignQuery) -> Response:
 def unassign(path: AssigneePath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
     """End an assignment, if it exists. The work of this user or course is shared again."""
     return _change(path, is_assigned=False)
+
+
+@api.post(
+    "/pool-assignments/<name>/open", responses={200: PoolAssignmentsOut}, operation_id="open_pool"
+)
+def open_pool(path: AssignedPoolPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Let a pool that has lost its last assignment run everyone's work.
+
+    Every user of workspaces can then pull images with the credentials of its executors.
+    """
+    current_caller().require_role(Role.ADMIN)
+    assignments = current_services().judicator.open_pool(path.name)
+    return json_response(PoolAssignmentsOut(items=_describe_pools(assignments)))

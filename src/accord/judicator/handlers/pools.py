@@ -12,7 +12,6 @@ from accord.core.scheduling.pools import (
     AssigneeKind,
     PoolAssignments,
     PoolChange,
-    explain_opened_pools,
 )
 from accord.judicator.context import JudicatorContext
 from accord.judicator.scheduler.messages import ReloadPools
@@ -64,23 +63,37 @@ class PoolAssignmentHandler(PoolAssignmentCalls):
                 )
             return current.apply(change)
 
-        before = self._pools.read()
-        assignments = self._pools.update(apply)
-        self._loop.call(ReloadPools())
-        self._wake_mover()
+        assignments = self._update(apply)
 
         action = "pool_assigned" if change.is_assigned else "pool_unassigned"
         extra = {"action": action, "pool": change.pool, change.kind.value: change.name}
         _log.info("An administrator changed the assignments of a pool", extra=extra)
-        if warning := explain_opened_pools(before, assignments):
-            extra = {"action": "pool_opened", "reason": warning}
-            _log.warning("A pool has lost its last assignment", extra=extra)
         return assignments
 
-    def _check_pool_exists(self, pool: str) -> None:
+    def open_pool(self, pool: str) -> PoolAssignments:
+        validate_pool_name(pool)
+        if pool not in (known := self._list_known_pools()):
+            raise NotFound(
+                f"There is no pool {pool}. There are: {', '.join(sorted(known)) or 'none'}.",
+                field="pool",
+            )
+
+        assignments = self._update(lambda current: current.open(pool))
+        _log.info("An administrator opened a pool", extra={"action": "pool_opened", "pool": pool})
+        return assignments
+
+    def _update(self, change: Callable[[PoolAssignments], PoolAssignments]) -> PoolAssignments:
+        assignments = self._pools.update(change)
+        self._loop.call(ReloadPools())
+        self._wake_mover()
+        return assignments
+
+    def _list_known_pools(self) -> set[str]:
         joined = {executor.info.pool for executor in self._store.executors() if executor.info.pool}
-        known = {*joined, *self._configured_pools, *self._pools.read().dedicated_pools}
-        if pool not in known:
+        return {*joined, *self._configured_pools, *self._pools.read().dedicated_pools}
+
+    def _check_pool_exists(self, pool: str) -> None:
+        if pool not in (known := self._list_known_pools()):
             raise NotFound(
                 f"No executor has joined a pool {pool}. There are: {', '.join(sorted(known)) or 'none'}. "
                 "If its executors come later, force the assignment (--force).",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import math
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from msgspec.structs import replace
 
@@ -26,6 +26,14 @@ _decode = functools.lru_cache(1)(Decoder(PoolAssignments))
 
 def read_assignments(store: KeyValueStore) -> PoolAssignments:
     return _parse(store.get_value(ASSIGNMENTS_KEY))
+
+
+def keep_dedicated(store: KeyValueStore, pools: Collection[str]) -> None:
+    """Close those of the pools that the store takes for shared, as after a restore. No judicator may run."""
+    assignments = read_assignments(store)
+    if not assignments.dedicated_pools.issuperset(pools):
+        closed = encode(assignments.keep_dedicated(pools))
+        update_value(store, ASSIGNMENTS_KEY, lambda _: (closed, None), subject="pool")
 
 
 def _parse(stored: bytes | None) -> PoolAssignments:

@@ -39,6 +39,7 @@ def test_the_calls_about_machines_are_hidden():
             "release_executor",
             "forget_executor",
             "change_pool_assignment",
+            "open_pool",
         ),
         *("list_pools", "pin_pool_size"),
         *(

@@ -112,6 +112,7 @@ def test_administrator_assigns_a_course_and_the_website_shows_it(
         ("PUT", ASSIGNMENT),
         ("DELETE", ASSIGNMENT),
         ("GET", "/api/v1/pool-assignments"),
+        ("POST", "/api/v1/pool-assignments/exam/open"),
     ):
         assert auth_site.call(method, path, token=tina).status_code == 403
 
