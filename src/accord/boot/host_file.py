@@ -63,7 +63,7 @@ class HostFile:
     def _read(self) -> Host | None:
         try:
             return msgspec.json.decode(self._path.read_bytes(), type=Host)
-        except (FileNotFoundError, msgspec.DecodeError):
+        except (OSError, msgspec.DecodeError):
             return None
 
     def find_other_host(self, is_locked: Callable[[], bool]) -> str | None:
@@ -71,7 +71,8 @@ class HostFile:
 
         ``is_locked`` returns whether the owner's lock is held.
         """
-        own, recorded = identify_host(), self._read()
+        own = identify_host()
+        recorded = self._read()
         if recorded is None or recorded == own:
             return None
         if is_locked():

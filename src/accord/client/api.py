@@ -682,7 +682,9 @@ class Client(CourseMethods):
 
         Raises Forbidden unless you are an administrator, NotFound, and Invalid if it has assignments.
         """
-        self._http.json("POST", f"/api/v1/pool-assignments/{quote(pool, safe='')}/open")
+        self._http.json(
+            "POST", f"/api/v1/pool-assignments/{quote(pool, safe='')}/open", idempotent=True
+        )
 
     def mcp(self, message: str, *, idempotent: bool = False) -> str:
         """Send a Model Context Protocol message and return the response, empty for a notification.

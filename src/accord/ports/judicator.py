@@ -572,9 +572,9 @@ class PoolAssignmentCalls(Protocol):
         the assignment to end is to another pool. A pool that loses its last assignment stays closed.
         """
 
-    @rpc(callers=GATEWAYS, retry=never, visibility=HIDDEN, needs_leader=always)
+    @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN, needs_leader=always)
     def open_pool(self, pool: str) -> PoolAssignments:
-        """Let a pool without assignments take shared work, and return all assignments.
+        """Let a pool without assignments take shared work, and return all assignments. Idempotent.
 
         Raises NotFound for an unknown pool, and Invalid for a bad name or if the pool has assignments.
         """

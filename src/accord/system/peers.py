@@ -1,6 +1,6 @@
 """Asks the kernel which account is at the other end of a TCP connection on this machine.
 
-A server without tokens admits only its *owner*: the account that started it, and root. See sock_diag(7).
+A server without tokens admits only the account that started it, and root. See sock_diag(7).
 """
 
 from __future__ import annotations

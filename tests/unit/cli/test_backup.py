@@ -192,4 +192,5 @@ def test_a_backup_from_before_an_assignment_does_not_open_its_pool(tmp_path: Pat
 
     with open_storage(settings) as (store, _):
         assignments = read_assignments(store)
-    assert (assignments.users, assignments.dedicated_pools) == ({}, {"lab"})
+    assert not assignments.users
+    assert assignments.closed == ("lab",)

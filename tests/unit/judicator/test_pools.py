@@ -196,11 +196,12 @@ def test_pool_without_assignments_stays_closed_until_it_is_opened(world: Judicat
     assign(world.judicator, "exam", "alice", is_assigned=False)
     assert not poll_ids(exam)
     assert not poll_ids(join(world.judicator, "later", "exam"))
+    world.work()
+    assert sorted(poll_ids(shared)) == [own.id, other.id]
 
     world.judicator.open_pool("exam")
-    assert poll_ids(exam) == [other.id]
-    world.work()
-    assert poll_ids(shared) == [own.id]
+    task = world.add(user="bob")
+    assert poll_ids(exam) == [task.id]
 
 
 def test_pool_stays_closed_if_its_user_moves_and_a_new_judicator_starts(

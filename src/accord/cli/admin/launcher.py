@@ -456,9 +456,14 @@ def run_until_stopped(
 def run_node(settings: Settings) -> int:
     """Run a cluster node until SIGTERM or Ctrl-C, and return the exit code."""
     node = settings.node
-    if node.role == "gateway" and (reason := explain_unknown_owner(settings)):
-        print_progress(f"{reason}, so every request needs a token. See: accord token create --help")
-        settings = require_tokens(settings)
+
+    def prepare(settings: Settings) -> AbstractContextManager[Settings]:
+        if node.role == "gateway" and (reason := explain_unknown_owner(settings)):
+            print_progress(
+                f"{reason}, so every request needs a token. See: accord token create --help"
+            )
+            settings = require_tokens(settings)
+        return nullcontext(settings)
 
     def on_ready(launcher: Launcher) -> None:
         if node.role == "gateway":
@@ -467,7 +472,7 @@ def run_node(settings: Settings) -> int:
         if launcher.debug_url:
             print_progress(f"Its debug service is at {launcher.debug_url}")
 
-    run_until_stopped(settings, on_ready)
+    run_until_stopped(settings, on_ready, prepare)
     return 0
 
 

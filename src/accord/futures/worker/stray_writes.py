@@ -107,7 +107,10 @@ class StrayWrites:
         if examples:
             record["temporary_files"] = sorted(examples.values())[:_MAX_PATHS_PER_CALL]
 
-        self._attempts, self._doomed, self._hidden, self._failed = set(), set(), set(), set()
+        self._attempts = set()
+        self._doomed = set()
+        self._hidden = set()
+        self._failed = set()
         self._ignored = {path for path in self._ignored.copy() if access(path, os.F_OK)}
 
     def _scan_home(self) -> Iterator[_Version]:

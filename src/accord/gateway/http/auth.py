@@ -1,8 +1,7 @@
 """Authentication, authorization, and the services that views use.
 
 A request carries a token or the sign-in cookie. With tokens off, a request without either is treated as
-coming from the administrator if its connection is the *owner's*: that of the account that started the
-server, or of root.
+coming from the administrator if it comes from root or from the account that started the server.
 """
 
 from __future__ import annotations

@@ -119,7 +119,15 @@ def test_administrator_assigns_a_course_and_the_website_shows_it(
     auth_site.call("PUT", "/api/v1/pool-assignments/exam/users/tina", token=root)
     listed = auth_site.call("PUT", ASSIGNMENT, token=root).json
     assert listed == {
-        "items": [{"name": "exam", "users": ["tina"], "courses": ["algo"], "executors": ["e"]}],
+        "items": [
+            {
+                "name": "exam",
+                "users": ["tina"],
+                "courses": ["algo"],
+                "executors": ["e"],
+                "is_dedicated": True,
+            }
+        ],
         "warning": "",
     }
 
