@@ -106,7 +106,7 @@ def test_prints_warnings_and_files_reach_the_caller(lab: Lab) -> None:
 
 
 def test_calls_see_the_files_that_were_written_before_their_submission(lab: Lab) -> None:
-    lab.write({".gitignore": "*.csv", "c.csv": ""})
+    lab.write({".gitignore": "*.csv", "c.csv": "", "b": ""})
 
     stdout, stderr = lab.run("""
         import glob, pathlib
@@ -210,6 +210,7 @@ def test_call_sees_that_the_caller_has_deleted_or_resized_a_file(lab: Lab) -> No
 
 
 def test_call_fails_if_its_file_cannot_come_back(lab: Lab) -> None:
+    lab.write({".gitignore": "taken"})
     stdout, _ = lab.run("""
         import os
         def write(name, size):
