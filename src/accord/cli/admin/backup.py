@@ -341,12 +341,12 @@ def restore(
 
 
 def _list_dedicated_pools(settings: Settings) -> frozenset[str]:
-    """Return the pools that a restore must not open. A lost or damaged store names none."""
+    """Return the pools that a restore must not open. A lost, damaged or half-restored store names none."""
     from accord.judicator.records.pools import read_assignments
-    from accord.stores.factory import open_store, store_path
+    from accord.stores.factory import open_storage, store_path
 
     if settings.node.role or store_path(settings).exists():
-        with suppress(Corrupt), closing(open_store(settings)) as store:
+        with suppress(Corrupt, Unavailable), open_storage(settings) as (store, _):
             return read_assignments(store).dedicated_pools
     return frozenset()
 
