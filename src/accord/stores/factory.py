@@ -193,6 +193,27 @@ def open_restore_target(
     return open_target(settings, force=force)
 
 
+@contextmanager
+def open_replaced_store(settings: Settings) -> Iterator[RewritableStore]:
+    """Open the store that a restore is about to replace, without migrating its documents.
+
+    Raises Unavailable or Corrupt.
+    """
+    if not settings.node.role:
+        with closing(SqliteStore(store_path(settings), SystemClock())) as local:
+            yield local
+        return
+
+    from accord.stores.mongodb.store import MongoStore
+
+    check_unused = partial(_check_no_judicator_runs, settings)
+    with (
+        closing(mongo_client(settings)) as client,
+        closing(MongoStore(client, SystemClock(), check_unused=check_unused)) as shared,
+    ):
+        yield shared
+
+
 def _check_empty(store: RewritableStore) -> None:
     task_count = sum(store.counts().values())
     if task_count or store.scan_batch_documents(""):
@@ -206,7 +227,7 @@ def _check_empty(store: RewritableStore) -> None:
 def _local_restore_target(settings: Settings, *, force: bool) -> Iterator[RestoreTarget]:
     path = store_path(settings)
     if path.exists() and not force:
-        with closing(SqliteStore(path, SystemClock())) as existing:
+        with open_replaced_store(settings) as existing:
             _check_empty(existing)
 
     _take_store_directory(settings)
@@ -231,7 +252,7 @@ def _read_bucket_index(settings: Settings) -> list[KeyValue]:
     if not store_path(settings).exists():
         return []
     try:
-        with closing(SqliteStore(store_path(settings), SystemClock())) as store:
+        with open_replaced_store(settings) as store:
             return list(scan_values(store))
     except Corrupt as error:
         logs.get_logger("store").warning(

@@ -343,10 +343,10 @@ def restore(
 def _list_dedicated_pools(settings: Settings) -> frozenset[str]:
     """Return the pools that a restore must not open. A lost, damaged or half-restored store names none."""
     from accord.judicator.records.pools import read_assignments
-    from accord.stores.factory import open_storage, store_path
+    from accord.stores.factory import open_replaced_store, store_path
 
     if settings.node.role or store_path(settings).exists():
-        with suppress(Corrupt, Unavailable), open_storage(settings) as (store, _):
+        with suppress(Corrupt, Unavailable), open_replaced_store(settings) as store:
             return read_assignments(store).dedicated_pools
     return frozenset()
 
