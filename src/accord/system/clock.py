@@ -75,9 +75,9 @@ class SystemIds:
 
     def new_token(self) -> tuple[TokenId, str]:
         """Return a token's id (64 random bits) and its secret (256 random bits, safe in a URL)."""
-        # A spreadsheet would read a secret that begins with "-" as a formula.
-        while (secret := secrets.token_urlsafe(32)).startswith("-"):
-            pass
+        secret = secrets.token_urlsafe(32)
+        while secret.startswith("-"):  # a spreadsheet would read it as a formula
+            secret = secrets.token_urlsafe(32)
         return TokenId(secrets.token_hex(8)), secret
 
     def jitter(self) -> float:

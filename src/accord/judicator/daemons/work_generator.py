@@ -61,9 +61,6 @@ others.
 """
 BATCH_PAGE_SIZE = 200
 STALE_CHECK_INTERVAL_SECONDS = 10.0
-"""The limit for the results passed to a reduce task, which runs last and combines a batch's results.
-Its working directory is in memory.
-"""
 
 _CANCELLABLE_STATUSES = tuple(
     s for s in Status if s in OPEN_STATUSES and s is not Status.CANCELLING
