@@ -109,7 +109,7 @@ class ThriftService(msgspec.Struct, frozen=True, kw_only=True, eq=False):
 
 
 KERNEL_SERVICE = ThriftService(
-    path=Path(__file__).parents[1] / "rpc" / "accord.thrift", name="Judicator", revision=5
+    path=Path(__file__).parents[1] / "rpc" / "accord.thrift", name="Judicator", revision=6
 )
 """The service of the calls declared in ``ports``. ``rpc.codec`` lists its msgpack documents."""
 

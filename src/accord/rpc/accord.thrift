@@ -6,7 +6,7 @@
 // (fields, list elements, map entries), 64 KiB per string and 1 MiB per binary. A response echoes the
 // request's sequence number, which the client checks. A connection may have many calls in flight, and the
 // responses of those that wait may overtake each other. It may stay idle indefinitely after its
-// first call. A message is named "Judicator4:CALL", as by Thrift's multiplexed protocol.
+// first call. A message is named "Judicator6:CALL", as by Thrift's multiplexed protocol.
 //
 // Everything that a third-party client needs for ping, cancel, report, executors, blobs and live output
 // is typed here. A `binary` field named `task`, `query` or `page`, and the `binary` arguments and results

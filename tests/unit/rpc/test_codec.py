@@ -660,6 +660,6 @@ def test_mismatched_response_is_malformed(data):
 
 def test_header_follows_the_strict_binary_protocol():
     """The header, byte for byte as the specification of the strict binary protocol has it."""
-    data = b"\x80\x01\x00\x01" + b"\0\0\0\x0fJudicator5:ping" + b"\0\0\0\x2a" + b"\0"
-    assert ThriftReader(data).header == MessageHeader("Judicator5:ping", 1, 42)
+    data = b"\x80\x01\x00\x01" + b"\0\0\0\x0fJudicator6:ping" + b"\0\0\0\x2a" + b"\0"
+    assert ThriftReader(data).header == MessageHeader("Judicator6:ping", 1, 42)
     assert data == METHODS["ping"].encode_request(42, [])
