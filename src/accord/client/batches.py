@@ -244,7 +244,7 @@ class BatchMethods:
         for result in self._http.resume_stream(resume, lambda item: item is None):
             if result is None:
                 continue
-            if result["stdout_truncated"] and not (preview or result["stdout_error"]):
+            if result.get("stdout_truncated") and not (preview or result["stdout_error"]):
                 self._complete_stdout(result)
             yield result
 

@@ -87,7 +87,9 @@ def test_a_resubmitted_reply_counts_once_on_the_page_of_its_call(server, client,
     grader = Grader(server.url, name="resubmitted")
     grader.grade(ROW, "")  # tries the problem
     read_results = Client.batch_results
-    monkeypatch.setattr(Client, "batch_results", lambda *args: list(read_results(*args))[:1])
+    monkeypatch.setattr(
+        Client, "batch_results", lambda *args, **options: list(read_results(*args, **options))[:1]
+    )
     grader.grade_batch([ROW] * 3, [HALF_RIGHT, RIGHT, RIGHT])
     later, first = client.batches(label=["grader:resubmitted"])
     assert re.search("2 of 3 replies.*judged again", read_page(server, f"/batches/{first.id}"))

@@ -19,8 +19,8 @@ def test_server_cannot_choose_a_directory(
     (here := tmp_path / "here").mkdir()
     monkeypatch.chdir(here)
     forged = forged.format(top=tmp_path)
-    result = {"id": "T", "index": forged, "files": ["a"]}
-    server: Any = SimpleNamespace(batch_results=lambda _: [result], file=lambda *_: b"")
+    result = {"id": "T", "index": forged, "files": ["a"], "files_dropped": []}
+    server: Any = SimpleNamespace(batch_results=lambda *_, **__: [result], file=lambda *_: b"")
     task: Any = SimpleNamespace(id=forged, outputs=[{"name": "outputs/a"}])
     with pytest.raises(CliError, match="The server sent"):
         download._save_batch_files(server, task, here, force=False)
