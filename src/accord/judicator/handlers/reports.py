@@ -44,11 +44,11 @@ from accord.core.model.result import (
 from accord.core.model.serialization import encode
 from accord.core.model.task import Task
 from accord.judicator.context import JudicatorContext
+from accord.judicator.handlers.output_quota import fit_into_quota
 from accord.judicator.loop.reads import read_intact_tasks
 from accord.judicator.loop.runner import SchedulerLoop
 from accord.judicator.records.contents import inline_bytes, offload_large_outputs
 from accord.judicator.records.dependency_files import attach_dependency_files
-from accord.judicator.records.output_quota import fit_into_quota
 from accord.judicator.records.result_blobs import has_result_blobs
 from accord.judicator.records.slow_checks import MAX_PROMPT_BLOBS, SlowChecks, map_blobs
 from accord.judicator.scheduler.messages import Disconnect, HandleReport, ReplicaKey

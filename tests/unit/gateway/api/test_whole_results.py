@@ -10,7 +10,7 @@ from accord.core.model.ids import Digest
 from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import Case
 from accord.core.model.user import LOCAL_USER, User
-from accord.judicator.records.output_quota import fit_into_quota
+from accord.judicator.handlers.output_quota import fit_into_quota
 from accord.judicator.records.slow_checks import MAX_PROMPT_BLOBS
 from tests.support.builders import make_result, make_spec, make_task
 from tests.support.site import Site
