@@ -119,16 +119,15 @@ def download_file(path: FilePath, query: FileQuery) -> Response:
 def _stream_outputs(files: dict[str, Content]) -> Response:
     """Respond with a zip file of the output files. It is streamed, because thousands take a while."""
     services = current_services()
+    outputs = {name: content for name, content in files.items() if name.startswith("outputs/")}
+    if not outputs:
+        raise NotFound("The task has no output files. Name them in its outputs.")
 
     def read(content: Content) -> Iterator[bytes]:
         yield_to_others()
         return iter_chunks(partial(read_content, services.judicator, content), 0, content.size)
 
-    entries = (
-        (name.removeprefix("outputs/"), read(content))
-        for name, content in files.items()
-        if name.startswith("outputs/")
-    )
+    entries = ((name.removeprefix("outputs/"), read(content)) for name, content in outputs.items())
     slot = services.acquire_request_slot(current_caller().user)
     body = stream_with_context(stream_zip(entries, compress=False))
     response = Response(body, content_type="application/zip")
