@@ -138,7 +138,7 @@ def test_a_source_of_files_is_packed_on_the_fly(site: Site, files: str) -> None:
         "source/",
         "source/none",
         "source/../stdin",
-        "outputs",
+        "outputs/",
         "outputs/../stdin",
         "data",
         "compile_stdout",
