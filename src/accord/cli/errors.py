@@ -98,8 +98,7 @@ def report_error(error: Exception) -> int:
 
     if isinstance(error, Unauthenticated):
         print_error(
-            "This server needs a valid token. Use --token or ACCORD_TOKEN. "
-            "With single sign-on, run: accord user login"
+            f"{error.message} Use --token or ACCORD_TOKEN. With single sign-on, run: accord user login"
         )
         return EXIT_FAILURE
 

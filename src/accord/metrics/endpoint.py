@@ -175,7 +175,7 @@ class MetricsEndpoint:
             return None
         return (
             "401 Unauthorized",
-            "A bearer token is required. Create one with: accord token create --role reader",
+            "A bearer token is required. Create one with: accord token create --user NAME --role reader",
         )
 
 

@@ -608,6 +608,7 @@ def test_purge_takes_either_ids_or_done(accord, arguments):
 def test_authentication_error_names_both_ways_to_pass_a_token(capsys):
     assert errors.report_error(Unauthenticated("A valid token is needed.")) == 1
     err = capsys.readouterr().err
+    assert "A valid token is needed." in err
     assert "ACCORD_TOKEN" in err
     assert "--token" in err
 

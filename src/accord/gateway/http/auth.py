@@ -292,7 +292,7 @@ def _authenticate(services: Services) -> Caller:
     if token is None and is_plain_local_request(services.settings.gateway):
         raise Unauthenticated(
             "Without a token, this server admits only root and the account that started it. Send a "
-            "token, which that account can issue with 'accord token create'."
+            "token, which that account can issue with 'accord token create --user NAME'."
         )
     if token is None:
         raise Unauthenticated(

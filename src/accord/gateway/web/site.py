@@ -111,7 +111,8 @@ def _base_context() -> dict[str, Any]:
     viewer = _current_viewer()
     is_shown = viewer and viewer.can_see_machines
     problems = [describe_health_problem(problem) for problem in current_problems() if is_shown]
-    return {"viewer": viewer, "problems": problems}
+    needs_tokens = current_services().settings.gateway.needs_tokens
+    return {"viewer": viewer, "problems": problems, "needs_tokens": needs_tokens}
 
 
 @blueprint.app_template_global()

@@ -37,7 +37,8 @@ def test_every_route_answers_it_as_a_server_with_tokens_answers_a_visitor(tmp_pa
 def test_it_is_told_how_to_get_in(site):
     detail = site.get("/api/v1/tasks", **AS_OTHER).json["detail"]
     assert "the account that started it" in detail
-    assert "accord token create" in detail
+    assert "accord token create --user" in detail
+    assert "accord token create --user" in site.get("/sign-in", **AS_OTHER).text
 
 
 @pytest.mark.parametrize("path", ["/api/v1/health", "/api/v1/tasks"])
