@@ -100,6 +100,10 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     fingerprint: str = ""
     template: NewTask | None = None
     axes: tuple[Axis, ...] = ()
+    quotes_values: bool = True
+    """False for a sweep from 0.7 or earlier, whose values are part of its shell scripts. All tasks of a
+    sweep are filled in alike, also those that are generated or retried after an upgrade.
+    """
     cushion: int = DEFAULT_CUSHION
     reduce: NewTask | None = None
     stays_open: bool = False

@@ -162,8 +162,9 @@ class Substituter:
     "f 5 {n} ${n} {m} {'a': 5}"
     """
 
-    def __init__(self, values: Mapping[str, Scalar]) -> None:
+    def __init__(self, values: Mapping[str, Scalar], *, quotes_values: bool = True) -> None:
         self._values = values
+        self._quotes_values = quotes_values
         self._pattern = _compile_placeholders(values)
         self._remaining_chars = MAX_INLINE_TOTAL_BYTES
 
@@ -175,7 +176,7 @@ class Substituter:
 
         A placeholder that is the whole script stands for a command. Any other value is only ever text.
         """
-        if self._pattern.fullmatch(script.strip()):
+        if not self._quotes_values or self._pattern.fullmatch(script.strip()):
             return self(script), {}
         placeholders = [
             Placeholder(span=match.span(), text=self._expand(match), name=match["name"])
@@ -232,7 +233,9 @@ def placeholder_names(text: str) -> Iterator[str]:
         yield match[1]
 
 
-def fill_template(template: NewTask, values: Mapping[str, Scalar]) -> NewTask:
+def fill_template(
+    template: NewTask, values: Mapping[str, Scalar], *, quotes_values: bool = True
+) -> NewTask:
     """Return the task that results from substituting ``values`` into a template.
 
     Substitution covers the name, label values, commands, arguments, environment variables, stdin, expected
@@ -242,7 +245,7 @@ def fill_template(template: NewTask, values: Mapping[str, Scalar]) -> NewTask:
     Raises Invalid if two files get the same name, if the values are too large for a task, or if one would
     become shell code.
     """
-    substitute = Substituter(values)
+    substitute = Substituter(values, quotes_values=quotes_values)
     labels = {key: substitute(value) for key, value in template.labels.items()}
     return replace(
         template,

@@ -160,7 +160,7 @@ class AdvanceBatches:
                 parameters,
                 batch_task_id(batch.id, batch.generated + index),
                 now,
-                batch.id,
+                batch,
             )
             for index, parameters in enumerate(values)
         ]
@@ -240,7 +240,7 @@ class AdvanceBatches:
             origin = TaskOrigin(batch=batch.id)
             return self._task_factory.create(copy_for_retry(task, task.id), retry_id, now, origin)
         template = _replace(batch.template, retry_of=task.id)
-        return self._task_factory.from_template(template, task.parameters, retry_id, now, batch.id)
+        return self._task_factory.from_template(template, task.parameters, retry_id, now, batch)
 
     def _conclude(self, batch: Batch, counters: BatchCounters, now: float) -> int:
         is_stored = self._task_updater.update_batch(_replace(batch, done=now))

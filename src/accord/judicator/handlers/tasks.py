@@ -16,6 +16,7 @@ from accord.core.lifecycle.admission import (
     is_same_submission,
     owner_of_content,
 )
+from accord.core.lifecycle.batch import Batch
 from accord.core.lifecycle.events import CancelRequested, Replayed
 from accord.core.lifecycle.explain import ClusterSnapshot, explain, explain_stuck_queue, is_stuck
 from accord.core.lifecycle.state_machine import TaskOrigin, create_rejected_task, create_task
@@ -31,7 +32,7 @@ from accord.core.lifecycle.status import (
 )
 from accord.core.model import ids
 from accord.core.model.errors import AccordError, AlreadyDone, Invalid, KeyReused, NotDone, NotFound
-from accord.core.model.ids import BatchId, TaskId, UserName
+from accord.core.model.ids import TaskId, UserName
 from accord.core.model.limits import Limits
 from accord.core.model.parameters import Axis, TableAxis, fill_template
 from accord.core.model.result import Content
@@ -119,12 +120,12 @@ class TaskFactory:
         values: Mapping[str, Scalar],
         task_id: TaskId,
         now: float,
-        batch_id: BatchId,
+        batch: Batch,
     ) -> Task:
         """Create a task from a template and parameter values. If it is invalid, it is created as failed."""
-        origin = TaskOrigin(batch=batch_id, parameters=values)
+        origin = TaskOrigin(batch=batch.id, parameters=values)
         try:
-            new_task = fill_template(template, values)
+            new_task = fill_template(template, values, quotes_values=batch.quotes_values)
             self._validate_spec(new_task)
         except Invalid as error:
             field = error.fields.get("field", "")

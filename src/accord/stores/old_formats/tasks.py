@@ -5,8 +5,6 @@ These conversions need nothing but the document, so a restore applies them befor
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-
 from accord.core.lifecycle.batch import Batch
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.task import Task
@@ -19,21 +17,22 @@ _decode_batch = Decoder(Batch)
 
 def read_task(data: bytes) -> Task:
     """Raises Corrupt."""
-    return _decode_task(_convert_specs(data, lambda task: [task]))
+    task = decode_document(data)
+    with expect_valid_document():
+        has_changed = _convert_spec(task["spec"])
+    return _decode_task(encode(task) if has_changed else data)
 
 
 def read_batch(data: bytes) -> Batch:
     """Raises Corrupt."""
-    return _decode_batch(_convert_specs(data, lambda batch: [batch["template"], batch["reduce"]]))
-
-
-def _convert_specs(
-    data: bytes, list_tasks: Callable[[Document], Iterable[Document | None]]
-) -> bytes:
-    document = decode_document(data)
-    has_changed = False
+    batch = decode_document(data)
     with expect_valid_document():
-        for task in filter(None, list_tasks(document)):
-            has_changed |= v0_3.split_case_pack(task["spec"])
-            has_changed |= v0_2.convert_own_tests(task["spec"])
-    return encode(document) if has_changed else data
+        batch.setdefault("quotes_values", False)  # up to 0.7
+        for task in filter(None, (batch["template"], batch["reduce"])):
+            _convert_spec(task["spec"])
+    return _decode_batch(encode(batch))
+
+
+def _convert_spec(spec: Document) -> bool:
+    """Return whether it has changed."""
+    return v0_3.split_case_pack(spec) | v0_2.convert_own_tests(spec)

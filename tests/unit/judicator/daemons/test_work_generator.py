@@ -122,6 +122,27 @@ def test_a_sweep_makes_each_task_once_and_in_order(world: JudicatorHarness) -> N
     assert world.judicator.batch(batch.id).status is BatchStatus.DONE
 
 
+@pytest.mark.parametrize(
+    ("quotes_values", "command"), [(True, 'ls "${ACCORD_VALUE_n}"'), (False, "ls -l -a")]
+)
+def test_a_sweep_fills_in_its_tasks_and_retries_as_it_began(
+    world: JudicatorHarness, quotes_values: bool, command: str
+) -> None:
+    template = make_task_request(execute=make_step(command="ls {n}"))
+    axes = (ListAxis(name="n", values=("-l -a",)),)
+    batch = world.judicator.create_batch(make_sweep(template=template, axes=axes))
+    stored = msgspec.structs.replace(batch, quotes_values=quotes_values, version=batch.version + 1)
+    commit(world.store, updated_batches=[stored])
+
+    machine = world.machine()
+    tasks = run_all(world, machine, end=RUNTIME_ERROR)
+    advance_one_second(world, machine)
+    world.judicator.retry_batch(batch.id)
+    advance_one_second(world, machine)
+    tasks += run_all(world, machine)
+    assert [task.spec.execute.command for task in tasks] == [command, command]
+
+
 @contextmanager
 def refusing_task_updates(world: JudicatorHarness) -> Iterator[None]:
     """Fail the commits that change an existing task."""
