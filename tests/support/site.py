@@ -34,7 +34,7 @@ from accord.judicator.service import JudicatorService
 from accord.ports.blobs import BlobStore
 from accord.ports.reports import AssignedReplica, FinishedReplica, HeldReplica, Report
 from accord.ports.store import Chunk, Store
-from accord.system.clock import SystemClock, SystemIds
+from accord.system.clock import SystemIds
 from tests.support.apps import judicator_apps
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
@@ -176,13 +176,13 @@ class Site:
         self._clock = clock
         self.store = store
         self.settings = settings
-        self.app = make_app(judicator, settings, SystemClock(), SystemIds(), APPS if apps else ())
+        self.app = make_app(judicator, settings, clock, SystemIds(), APPS if apps else ())
         self.app.test_client_class = ClosingClient
         self.client: FlaskClient = self.app.test_client()
         self.executor = Executor(judicator)
 
     def pass_time(self, seconds: float) -> None:
-        """Advance the judicator's clock to give a run a duration. Stay below the lease time."""
+        """Advance the site's clock to give a run a duration. Stay below the lease time."""
         self._clock.ahead += seconds
 
     def call(self, method: str, path: str, **options: Any) -> TestResponse:
@@ -241,13 +241,14 @@ def open_site(
     extensions: Sequence[ExtensionFactory] = (),
     lease: float = JudicatorSettings().lease,
     storage: tuple[Store, BlobStore] | None = None,
+    clock: OffsetClock | None = None,
     **gateway: Any,
 ) -> Iterator[Site]:
     """Yield a running site. ``gateway`` overrides settings; ``apps=False`` leaves only the kernel.
 
     ``storage`` replaces the adapters in memory.
     """
-    clock = OffsetClock()
+    clock = clock or OffsetClock()
     settings = Settings(
         gateway=GatewaySettings(**{"max_body_bytes": 4 << 20, **gateway}),
         sandbox=SandboxSettings(max_archive_bytes=1 << 20, max_archive_entries=100),

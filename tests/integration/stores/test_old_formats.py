@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import io
 import itertools
 import logging
@@ -25,13 +26,14 @@ from accord.apps.workspaces.judicator.handler import scan_workspaces
 from accord.apps.workspaces.judicator.snapshots import decode_snapshot
 from accord.config import Settings
 from accord.core.grading.case_pack import PackReader
-from accord.core.grading.function_tests import find_unisolated_reason
+from accord.core.grading.function_tests import DEFAULT_TESTER, find_unisolated_reason
 from accord.core.lifecycle.status import TaskQuery, index_of
 from accord.core.model.errors import Corrupt, Unavailable
 from accord.core.model.ids import UserName
 from accord.core.model.replica import Stage
+from accord.core.model.result import inline_content
 from accord.core.model.serialization import FORMAT_VERSION, Decoder, encode
-from accord.core.model.spec import Requirements
+from accord.core.model.spec import Case, Requirements
 from accord.core.model.task import Task
 from accord.ports.blobs import BlobStore
 from accord.ports.store import RecordKind, Store
@@ -52,6 +54,7 @@ from tests.support.releases.installation import COMMITS
 from tests.support.releases.responses import fetch_responses, find_differences
 from tests.support.releases.stores import ArchiveName, Recording, unpack
 from tests.support.site import Site, open_site
+from tests.support.tls_credentials import OffsetClock
 
 type Storage = tuple[RewritableStore, BlobStore]
 
@@ -152,15 +155,19 @@ class OldFormatsSuite:
     @pytest.fixture(autouse=True)
     def _set_directory(self, tmp_path: Path) -> None:
         self.directories = (tmp_path / str(number) for number in itertools.count())
+        self.clock = OffsetClock()
 
     def unpack(self, version: str, archive: ArchiveName | None = None) -> Recording:
-        return unpack(version, archive or self.archive, next(self.directories))
+        """Unpack a recording, and set the stores' clock back to its time."""
+        recording = unpack(version, archive or self.archive, next(self.directories))
+        self.clock.ahead = recording.time - SystemClock().now()
+        return recording
 
     @contextmanager
     def serve(self, recording: Recording) -> Iterator[tuple[Site, Storage]]:
         with self.open(recording) as storage:
             migrate_documents(*storage, SystemClock())
-            with open_site(recording.directory, storage=storage) as site:
+            with open_site(recording.directory, storage=storage, clock=self.clock) as site:
                 yield site, storage
 
     @each_release
@@ -176,7 +183,7 @@ class OldFormatsSuite:
         with self.open(None) as storage:
             restore_backup(recording.backup, *storage)
             migrate_restored_documents(*storage, SystemClock(), header.format)
-            with open_site(recording.directory, storage=storage) as site:
+            with open_site(recording.directory, storage=storage, clock=self.clock) as site:
                 check_whole(site, storage, recording)
 
     @pytest.mark.parametrize("version", ["0.1.0", "0.2.0"])
@@ -202,7 +209,7 @@ class OldFormatsSuite:
         recording = self.unpack("0.1.0")
         with self.open(recording) as storage:
             run_concurrently([partial(migrate_documents, *storage, SystemClock())] * 3)
-            with open_site(recording.directory, storage=storage) as site:
+            with open_site(recording.directory, storage=storage, clock=self.clock) as site:
                 check_whole(site, storage, recording)
 
     def test_a_task_or_batch_that_has_changed_meanwhile_is_not_rewritten(self):
@@ -237,7 +244,7 @@ class TestSqlite(OldFormatsSuite):
     @contextmanager
     def open(self, recording: Recording | None) -> Iterator[Storage]:
         directory = (recording.data if recording else next(self.directories)) / "store"
-        with closing(SqliteStore(directory / "accord.db", SystemClock())) as store:
+        with closing(SqliteStore(directory / "accord.db", self.clock)) as store:
             yield store, FileBlobStore(directory / "blobs", store.now)
 
     def test_a_store_that_has_reached_0_7_with_older_documents_is_repaired(self):
@@ -331,7 +338,7 @@ class TestSqlite(OldFormatsSuite):
             change_value(storage[0], "problem/open", {"max_attempts": 1})
             migrate_documents(*storage, SystemClock())
 
-            with open_site(recording.directory, storage=storage) as site:
+            with open_site(recording.directory, storage=storage, clock=self.clock) as site:
                 token = recording.subjects["tokens"]["linus"]
                 courses = site.get("/api/v1/courses").get_json()["items"]
                 (course,) = (c["name"] for c in courses if c["name"].startswith("shared-"))
@@ -340,6 +347,47 @@ class TestSqlite(OldFormatsSuite):
                 program = {"source": "echo", "language": "bash"}
                 again = site.post("/api/v1/problems/open/submissions", json=program, token=token)
                 assert again.status_code == 403
+
+    def test_a_student_who_had_left_a_course_of_0_1_keeps_their_scores(self):
+        recording = self.unpack("0.1.0")
+
+        def read_row(site: Site, course: str) -> dict[str, str]:
+            scores = site.get(f"/api/v1/courses/{course}/scores?format=csv").text
+            return next(r for r in csv.DictReader(scores.splitlines()) if r["user"] == "linus")
+
+        with self.serve(recording) as (site, _):
+            expected = read_row(site, "intro")
+        assert float(expected["exam"]) > 0
+
+        with self.open(self.unpack("0.1.0")) as storage:
+            for course in storage[0].scan_prefix("course/"):
+                change_value(storage[0], course.name, {"students": ["ada"]})
+            migrate_documents(*storage, SystemClock())
+
+            with open_site(recording.directory, storage=storage, clock=self.clock) as site:
+                courses = site.get("/api/v1/courses").get_json()["items"]
+                (former,) = (c for c in courses if c["problems"] == ["exam"] and not c["created"])
+                assert read_row(site, former["name"])["exam"] == expected["exam"]
+                assert site.get(f"/api/v1/courses/{former['name']}/assignments/exam").get_json()[
+                    "hidden"
+                ]
+
+                change_value(storage[0], "course/intro", {"students": ["ada", "linus"]})
+            with open_site(recording.directory, storage=storage, clock=self.clock) as site:
+                assert read_row(site, "intro") == expected
+
+    def test_a_sweep_of_0_7_goes_on_without_quoting_its_values(self):
+        recording = self.unpack("0.7.0")
+        batch_id = recording.subjects["unfinished"]["batch"]
+        with self.open(recording) as (store, blobs):
+            ((batch, _),) = store.batches([batch_id]).values()
+            ((_, document),) = (s for s in store.scan_batch_documents("") if s.id == batch_id)
+            assert not old_tasks.read_batch(document).quotes_values
+            assert old_tasks.read_batch(encode(batch)).quotes_values
+
+            migrate_documents(store, blobs, SystemClock())
+            ((batch, _),) = store.batches([batch_id]).values()
+            assert not batch.quotes_values
 
     def test_the_rules_of_a_problem_of_0_1_hold_for_its_assignment(self):
         recording = self.unpack("0.1.0")
@@ -353,7 +401,9 @@ class TestSqlite(OldFormatsSuite):
     @pytest.mark.parametrize("version", ["0.1.0", "0.2.0"])
     def test_an_isolated_function_test_stays_isolated(self, version):
         with self.serve(self.unpack(version)) as (_, (store, blobs)):
-            content = read_first_version(store, "stack").case_pack.content
+            stack = read_first_version(store, "stack")
+            assert "Push or upload it again" in stack.unisolated_tests[0]
+            content = stack.case_pack.content
             pack = content.inline or b"".join(blobs.read(content.digest))
         reader = PackReader(lambda offset, size: pack[offset : offset + size])
         (case,) = reader.tests.cases
@@ -362,6 +412,38 @@ class TestSqlite(OldFormatsSuite):
         assert find_unisolated_reason(reader.tests.interactor, case) == ""
         assert (case.interface, case.write_back) == (("*",), True)
         assert b"".join(reader.chunks(case.test)).startswith(b"stack = Stack()")
+
+    @pytest.mark.parametrize(
+        ("test", "is_required", "is_isolated"),
+        [
+            (
+                b"from math import sqrt; assert [f(n) for n in range(2)] == [0, sqrt(4)]",
+                False,
+                True,
+            ),
+            (b"assert apply(lambda n: n, 1) == 1", False, False),
+            (b"assert apply(lambda n: n, 1) == 1", True, True),
+            (b"bump(); assert count == 1", False, False),
+            (b"import random; random = f()", False, False),
+            (b"save('a'); assert open('a').read()", False, False),
+            (b"assert (", False, False),
+            (None, False, False),
+        ],
+    )
+    def test_a_function_test_of_0_2_stays_isolated_if_it_must_or_can(
+        self, test, is_required, is_isolated
+    ):
+        recording = self.unpack("0.2.0")
+        with self.open(recording) as (store, _):
+            ((_, document),) = store.read_task_documents([recording.subjects["tasks"]["crash"]])
+        task = msgspec.msgpack.decode(document)
+        tester = msgspec.msgpack.decode(encode(DEFAULT_TESTER)) | {"require_isolation": is_required}
+        del tester["isolated"]
+        case = Case(name="a", test=test and inline_content(test))
+        task["spec"] |= {"interactor": tester, "cases": [case]}
+
+        (converted,) = old_tasks.read_task(encode(task)).spec.cases
+        assert (find_unisolated_reason(DEFAULT_TESTER, converted) == "") == is_isolated
 
     def test_the_files_of_a_workspace_of_0_2_become_blobs_that_root_owns(self):
         with self.open(self.unpack("0.2.0")) as (store, blobs):
@@ -399,7 +481,7 @@ class TestMongodb(OldFormatsSuite):
             stack.callback(self.client.drop_database, name)
             if recording:
                 recording.load_into_mongodb(self.client, name)
-            store = MongoStore(self.client, SystemClock(), name, **options)
+            store = MongoStore(self.client, self.clock, name, self.clock.now, **options)
             stack.callback(store.close)
             yield store, GridFsBlobStore(self.client, SystemClock(), name)
 

@@ -25,6 +25,8 @@ _EXPECTED_CHANGES = re.compile(
     \.(unschedulable|rate|explanation|eta)$
     # Credit is stored a few seconds after it is granted.
     | /credit
+    # A problem with function tests of 0.1 or 0.2 asks to be pushed again.
+    | /problems/stack\.0\.warnings$
     # The rules of 0.1's problems now belong to their assignments.
     | /problems/\w+\.0\.(opens|closes|late_days|late_penalty|max_attempts|scoring_submission)$
     | \.audience\.courses$

@@ -47,6 +47,11 @@ class Recording(msgspec.Struct, frozen=True):
         return self.directory / "data"
 
     @property
+    def time(self) -> float:
+        """When it was made, in seconds since the epoch. Its tokens and unfinished tasks expire later."""
+        return (self.directory / "recording.json").stat().st_mtime
+
+    @property
     def backup(self) -> Path:
         return self.directory / "backup.tar.gz"
 
@@ -91,7 +96,7 @@ def record_stepwise_upgrade() -> None:
                     release.rename_course(server.url, "intro")
                 finally:
                     server.stop()
-        shutil.copy(work / "recording.json", archived)
+        shutil.copy2(work / "recording.json", archived)
         _copy_store(recording.data, archived)
 
 

@@ -2,7 +2,7 @@
 
 Each problem of a course becomes an assignment with the problem's rules, and gets the submissions of the
 course's students. So all scores stay the same. A problem that had rules for users outside its courses
-gets a course for them.
+gets a course for them. So do its former students, from whom that course hides it.
 
 Version 0.2 made the same assignments, and marked them as ``migrated``, but left the submissions with the
 problem. Later versions did not count those.
@@ -77,7 +77,7 @@ def _assign_own_problems(store: Store, course: Document) -> None:
         _assign(store, entry, course)
 
 
-def _assign(store: Store, entry: Document, course: Document) -> None:
+def _assign(store: Store, entry: Document, course: Document, *, is_former: bool = False) -> None:
     """Add an assignment of the problem to the course, and copy the adjustments to it."""
     problem = entry["name"]
     if find_assignment(course, problem):
@@ -89,7 +89,7 @@ def _assign(store: Store, entry: Document, course: Document) -> None:
         "count_compile_errors": True,
         "migrated": True,
     }
-    assignment |= _read_rules(entry)
+    assignment |= _read_rules(entry) | ({"hidden": True, "former": True} if is_former else {})
     if adjustments := store.get_value(_OLD_ADJUSTMENTS_PREFIX + problem):
         store.put_if_absent(
             ADJUSTMENTS_PREFIX + make_assignment_key(course, assignment), adjustments
@@ -114,8 +114,11 @@ def _convert_entry(store: Store, entry: Document) -> None:
     served = {owner, *(user for c in assigning for user in (*c["students"], *_list_teachers(c)))}
     users = dict.fromkeys(_list_audience(store, entry, courses, has_rules=has_rules))
     students = sorted([user for user in users if user not in served][:_MAX_STUDENTS])
-    if students or (has_rules and not assigning):
+    former = _list_former_students(store, entry, served | {*users})
+    if students or (has_rules and not assigning and not former):
         _assign_to_users(store, entry, students)
+    if former and (has_rules or assigning):
+        _assign_to_users(store, entry, former, is_former=True)
 
     # Whoever a problem is shared with now submits without any rules.
     entry["audience"]["courses"] = []
@@ -143,20 +146,36 @@ def _list_audience(
         yield from sorted({user.name for user in store.users()} - {LOCAL_USER, AUDIT_USER})
 
 
-def _assign_to_users(store: Store, entry: Document, students: list[str]) -> None:
+def _list_former_students(store: Store, entry: Document, served: set[str]) -> list[str]:
+    """Return the users who have a score, but may no longer see the problem."""
+    if entry["audience"]["everyone"]:
+        return []
+    adjustments = read_document(store, _OLD_ADJUSTMENTS_PREFIX + entry["name"]) or {"items": {}}
+    users = {score.user for score in store.task_scores([entry["name"]])} | {*adjustments["items"]}
+    return sorted(users - served - {*entry["audience"]["users"], LOCAL_USER})[:_MAX_STUDENTS]
+
+
+def _assign_to_users(
+    store: Store, entry: Document, students: list[str], *, is_former: bool = False
+) -> None:
     """Assign a problem in its owner's course for exactly these students, which is created if needed."""
     owner = entry["owner"]
-    name = f"shared-{hashlib.sha256(encode((owner, students))).hexdigest()[:10]}"
+    kind, title = (
+        ("former", "Former students of") if is_former else ("shared", "Problems shared by")
+    )
+    name = f"{kind}-{hashlib.sha256(encode((owner, students))).hexdigest()[:10]}"
     course = {
         "name": name,
         "owner": owner,
         "created": 0.0,  # keys depend on it, so a repetition must get the same time
-        "title": f"Problems shared by {owner}",
+        "title": f"{title} {owner}",
         "students": students,
         "teachers": [],
     }
     store.put_if_absent(COURSE_PREFIX + name, encode(course))
-    rewrite_document(store, COURSE_PREFIX + name, partial(_assign, store, entry))
+    rewrite_document(
+        store, COURSE_PREFIX + name, partial(_assign, store, entry, is_former=is_former)
+    )
 
 
 def _remove_rules(document: Document) -> None:
@@ -175,6 +194,7 @@ class _Target(NamedTuple):
     students: frozenset[str]
     since: float
     """Earlier submissions do not count. In seconds since the epoch."""
+    has_former_students: bool
 
 
 def move_submissions(
@@ -188,7 +208,10 @@ def move_submissions(
             tasks_by_user[score.user].append(score.task)
 
         for user, ids in tasks_by_user.items():
-            if own_targets := [target for target in targets[problem] if user in target.students]:
+            own_targets = [target for target in targets[problem] if user in target.students]
+            if any(target.has_former_students for target in own_targets):
+                own_targets = targets[problem]  # so that they count if the student returns
+            if own_targets:
                 _move_tasks(store, _read_tasks(store, read_task, ids), own_targets)
         yield problem
 
@@ -216,7 +239,8 @@ def _find_targets(store: Store) -> dict[str, list[_Target]]:
             if entry and entry["owner"] in _list_teachers(course):  # or else it is not active
                 key = make_assignment_key(course, assignment)
                 students = frozenset(course["students"])
-                targets[problem].append(_Target(key, course["name"], students, since))
+                is_former = "former" in assignment
+                targets[problem].append(_Target(key, course["name"], students, since, is_former))
     return targets
 
 
@@ -305,6 +329,7 @@ def _derive_id(task_id: TaskId, key: str) -> TaskId:
 def finish_course(course: Document) -> None:
     course.pop("migrated_problems", None)
     for assignment in course.get("assignments", ()):
+        assignment.pop("former", None)
         if assignment.pop("migrated", False):
             _count_whole_submissions(course, assignment)
 

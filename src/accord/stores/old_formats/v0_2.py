@@ -13,6 +13,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from accord.core.grading.case_pack import PackReader
 from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.languages import PRESETS
 from accord.core.model.replica import Stage
@@ -29,6 +30,7 @@ from accord.stores.old_formats.courses import (
     find_assignment,
     make_assignment_key,
 )
+from accord.stores.old_formats.isolation import exchanges_only_data
 from accord.stores.old_formats.values import (
     Document,
     decode_document,
@@ -42,9 +44,10 @@ _PACK_MAGIC = b"ACCORD-TESTS-1\n"
 _PACK_PREAMBLE_BYTES = len(_PACK_MAGIC) + 32 + 8
 """The magic is followed by the SHA-256 and the length of the header, then the header and the contents."""
 _ANY_NAME = "*"
-_UNISOLATED_WARNING = (
-    "Some tests run in the student's process, and can be read and cheated. Push or upload this problem "
-    "again, so that Accord can find out which of them can be isolated."
+_ISOLATION_WARNING = (
+    "These tests are from an early version of Accord. Those that need more than calls with data run in the "
+    "student's process, and can be read and cheated. If the problem requires isolation, they fail instead. "
+    "Push or upload it again, so that Accord can find out what each test needs."
 )
 _MOODLE_URL_PATTERN = re.compile(r".*/mod/lti/services\.php/\d+/lineitems\?type_id=\d+")
 
@@ -59,20 +62,25 @@ def _is_old_tester(tester: Document | None) -> bool:
     return "isolated" not in tester or (tester["require_isolation"] and tester["isolated"] is None)
 
 
-def _keep_isolated(tester: Document, cases: list[Document]) -> bool:
-    """Give an interface to each test that was isolated. Return whether all others say why they are not.
+def _keep_isolated(tester: Document, cases: list[Document], pack: PackReader | None = None) -> None:
+    """Give an interface to each test that must or can stay isolated. The others run in the program's process.
 
-    A test without one now runs in the program's process. Versions 0.1 and 0.2 did not record which names
-    a test uses, so it gets all.
+    Versions 0.1 and 0.2 did not record which names a test uses, so it gets all.
     """
-    is_required = tester.get("require_isolation", True)  # 0.1 isolated every test
-    undecided = [case for case in cases if not case.get("unisolated") and not case.get("interface")]
-    isolated = [case for case in undecided if is_required or case.get("capabilities") is not None]
+
+    def can_be_isolated(case: Document) -> bool:
+        if case.get("test") is None:  # pytest's files, which may use any fixture
+            return False
+        test = msgspec.convert(case["test"], Content)
+        source = b"".join(pack.chunks(test)) if pack else test.inline
+        return source is not None and exchanges_only_data(source)
+
+    undecided = (case for case in cases if not case.get("unisolated") and not case.get("interface"))
+    isolated = [c for c in undecided if tester.get("require_isolation") or can_be_isolated(c)]
     for case in isolated:
         case |= {"interface": [_ANY_NAME], "write_back": True}
     if any(case.get("test") is None for case in isolated):  # pytest's files import by name
         tester["entry_points"] = [*tester.get("entry_points", ()), _ANY_NAME]
-    return len(isolated) == len(undecided)
 
 
 def _measure_header(preamble: bytes) -> int:
@@ -100,7 +108,8 @@ def convert_own_tests(spec: Document) -> bool:
     case_pack = spec.get("case_pack")
     if case_pack and (pack := case_pack["content"].get("inline")):
         tests, contents = _split_pack(pack)
-        _keep_isolated(tester, tests["cases"])
+        reader = PackReader(lambda offset, size: pack[offset : offset + size])
+        _keep_isolated(tester, tests["cases"], reader)
         case_pack["content"] = inline_content(_encode_header(tests) + contents)
     else:
         _keep_isolated(tester, spec.get("cases", []))
@@ -109,8 +118,7 @@ def convert_own_tests(spec: Document) -> bool:
 
 class _ConvertedPack(NamedTuple):
     content: Content
-    is_decided: bool = True
-    """False if some tests are no longer isolated."""
+    has_old_tests: bool = False
 
 
 class ProblemPacks:
@@ -132,24 +140,26 @@ class ProblemPacks:
         return self._converted[pack.digest]
 
     def _rewrite(self, pack: Content) -> _ConvertedPack:
-        def read(size: int) -> bytes:
-            return pack.inline or b"".join(self._blobs.read(pack.digest, 0, size))
+        def read(offset: int, size: int) -> bytes:
+            if pack.inline:
+                return pack.inline[offset : offset + size]
+            return b"".join(self._blobs.read(pack.digest, offset, size))
 
-        start = _PACK_PREAMBLE_BYTES + _measure_header(read(_PACK_PREAMBLE_BYTES))
-        tests, contents = _split_pack(read(start))
+        start = _PACK_PREAMBLE_BYTES + _measure_header(read(0, _PACK_PREAMBLE_BYTES))
+        tests, _ = _split_pack(read(0, start))
         if not _is_old_tester(tests.get("interactor")):
             return _ConvertedPack(pack)
 
-        is_decided = _keep_isolated(tests["interactor"], tests["cases"])
+        _keep_isolated(tests["interactor"], tests["cases"], PackReader(read))
         header = _encode_header(tests)
         if pack.inline:
-            return _ConvertedPack(inline_content(header + contents), is_decided)
+            return _ConvertedPack(inline_content(header + pack.inline[start:]), has_old_tests=True)
 
         chunks = itertools.chain([header], self._blobs.read(pack.digest, start))
         digest, size = self._blobs.put(chunks)
         for user in self._blobs.users(pack.digest):
             self._blobs.allow(digest, user)
-        return _ConvertedPack(Content(digest=digest, size=size), is_decided)
+        return _ConvertedPack(Content(digest=digest, size=size), has_old_tests=True)
 
 
 # -- problems and submissions ----------------------------------------------------------------
@@ -166,12 +176,12 @@ def convert_version(store: Store, packs: ProblemPacks, version: Document) -> Non
 
     case_pack = version["case_pack"]
     if case_pack["interactor_memory"]:
-        pack, is_decided = packs.convert(msgspec.convert(case_pack["content"], Content))
+        pack, has_old_tests = packs.convert(msgspec.convert(case_pack["content"], Content))
         if pack.inline is None:
             rewrite_document(store, ENTRY_PREFIX + version["name"], partial(_keep_blob, pack))
         case_pack["content"] = pack
-        if not is_decided:
-            version["unisolated_tests"] = [_UNISOLATED_WARNING, *version["unisolated_tests"]]
+        if has_old_tests:
+            version["unisolated_tests"] = [_ISOLATION_WARNING, *version.get("unisolated_tests", ())]
 
 
 def _keep_blob(content: Content, entry: Document) -> None:
