@@ -36,6 +36,7 @@ from tests.support.requirements import require
 from tests.support.suites.sandbox_suite import (
     LIMITS,
     PATH,
+    UNLISTED,
     bash,
     contents,
     execute,
@@ -507,7 +508,7 @@ open("deep", "w").close()
 os.chdir("/box"); open("plain", "w").close()
 """
     assert python(sandbox, program).ran.exit_code == 0
-    assert contents(sandbox, ["**/deep", "plain"]) == {"plain": b""}
+    assert contents(sandbox, ["**/deep", "plain"]) == {"plain": b"", UNLISTED: b""}
 
 
 def test_ten_thousand_files_are_listed_and_capped(sandbox):

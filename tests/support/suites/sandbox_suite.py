@@ -40,6 +40,8 @@ from tests.support.archives import Unseekable, hostile_archives, make_zip, singl
 
 Promise = Callable[[SandboxProvider], None]
 PROMISES: dict[str, Promise] = {}
+UNLISTED = "passed over: …"
+"""What ``contents`` has for the files of the directories that could not be searched."""
 EXCEPTIONS = {
     "landlock": {
         "full disk is reported": "it has no disk of its own: the program is killed instead",
@@ -309,7 +311,7 @@ def inaccessible_directory_is_not_a_sandbox_error(provider: SandboxProvider) -> 
         bash(sandbox, "mkdir data; chmod 0 data .")
         assert_raises(Invalid, lambda: sandbox.write("x", [b"x"]))
         assert_raises(Invalid, lambda: sandbox.unpack([single_entry_zip("x")], "data"))
-        assert contents(sandbox, ["**"]) == {}
+        assert contents(sandbox, ["**"]) == {UNLISTED: b""}
 
 
 # -- archives --------------------------------------------------------------------------------
@@ -1271,13 +1273,19 @@ ln -s /etc folder/etc; echo good > good; touch hidden; chmod 0 hidden; mkdir shu
                 f"passed over: {name}": b""
                 for name in ("folder/etc", "hidden", "link", "loop", "pipe", "secret", *sockets)
             },
+            UNLISTED: b"",
             "good": b"good\n",
         }
 
 
 @promise
-def inaccessible_directories_do_not_affect_the_result(provider: SandboxProvider) -> None:
-    expected = {"0 .": set(), "444 .": set(), "444 dir": {"b"}, "0 $TMPDIR": {"b", "dir/a"}}
+def inaccessible_directories_are_reported_and_keep_the_exit_code(provider: SandboxProvider) -> None:
+    expected = {
+        "0 .": {UNLISTED},
+        "444 .": {UNLISTED},
+        "444 dir": {"b", UNLISTED},
+        "0 $TMPDIR": {"b", "dir/a"},
+    }
     for chmod_args, names in expected.items():
         with open_sandbox(provider) as sandbox:
             result = bash(sandbox, f"mkdir dir; touch dir/a b; chmod {chmod_args}; exit 3").ran

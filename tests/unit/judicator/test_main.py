@@ -8,8 +8,10 @@ import pytest
 
 from accord.config import MongodbSettings, NodeSettings, Settings
 from accord.core.model.errors import Unavailable
+from accord.core.model.serialization import FORMAT_VERSION
 from accord.entrypoints import judicator
 from accord.stores.mongodb import blobs, store
+from accord.stores.rewriting import MigrationProgress
 from accord.stores.tiered_blobs import TieredBlobStore
 
 
@@ -19,6 +21,9 @@ class FakeResource:
     def __init__(self, *_: object) -> None:
         self.closed = False
         resources.append(self)
+
+    def read_migration(self) -> MigrationProgress:
+        return MigrationProgress(FORMAT_VERSION)
 
     def close(self) -> None:
         self.closed = True
@@ -33,7 +38,7 @@ def test_an_attempt_that_found_no_primary_leaves_nothing_open(monkeypatch, tmp_p
     attempts = {"store": 0, "blobs": 0}
 
     def opening(name: str):
-        def attempt(*_: object) -> FakeResource:
+        def attempt(*_: object, **_options: object) -> FakeResource:
             attempts[name] += 1
             if name == missing and attempts[name] < 3:
                 raise Unavailable

@@ -88,6 +88,7 @@ SHOWN_FIELDS: Mapping[type[msgspec.Struct], tuple[str, ...]] = {
         "need_validate",
         "assimilate_state",
         "file_delete_state",
+        "is_source_deleted",
         "transition_time",
         "cancel_requested_at",
         "target_replicas",

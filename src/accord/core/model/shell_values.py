@@ -294,8 +294,9 @@ class _Scanner:
 
     def _is_one_placeholder(self, span: Span) -> bool:
         start, end = span
-        is_quoted = self._text[start] == '"'
-        return self._ends.get(start + is_quoted) == end - is_quoted
+        if self._text[start] == '"':
+            return self._ends.get(start + 1) == end - 1
+        return self._ends.get(start) == end
 
     def _expect_here_document(self, frame: _Frame, match: re.Match[str]) -> None:
         delimiter = re.sub(r"""['"\\]""", "", match[2])
