@@ -14,19 +14,19 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from tests.support.mongodb_server import ReplicaSet, replica_set
 from tests.support.releases.stores import Recording, unpack
-from tests.support.waiting import poll_until
 
 from accord.core.lifecycle.status import Status, TaskQuery
 from accord.core.model.ids import encode_ulid
 from accord.ports.store import Fence, Writes
 from accord.stores.mongodb.store import MongoStore
+from accord.stores.old_formats.migration import SAVE_INTERVAL_SECONDS
 from accord.stores.old_formats.tasks import read_task
 from accord.stores.rewriting import RewritableStore, is_migrated
 from accord.stores.sqlite.store import SqliteStore
@@ -35,7 +35,6 @@ from accord.system.clock import SystemClock
 TASKS = 1_000_000
 CONTROL_TASKS = 50_000
 PAGE_SIZE = 200
-TIMEOUT_SECONDS = 7200
 
 _MIGRATE_SQLITE = """
 from accord.config import Settings
@@ -108,7 +107,9 @@ def time_migration(script: str, read_cursor: Callable[[], str], count: int) -> f
     argv = [sys.executable, "-c", script]
     start = time.perf_counter()
     with subprocess.Popen(argv) as first:
-        poll_until(lambda: read_cursor() > make_id(count // 2), TIMEOUT_SECONDS)
+        while first.poll() is None and read_cursor() <= make_id(count // 2):
+            with suppress(subprocess.TimeoutExpired):
+                first.wait(SAVE_INTERVAL_SECONDS)
         first.kill()
     assert read_cursor() < make_id(count), "Too few tasks to kill the migration halfway."
     subprocess.run(argv, check=True)
