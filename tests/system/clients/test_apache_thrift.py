@@ -555,6 +555,10 @@ class Examples:
     def explain(self) -> None:
         assert self.client.explain(self.make_task()).endswith(".")
 
+    def expiry(self) -> None:
+        expiry = self.client.expiry(self.make_done_task())
+        assert (expiry.task_at, expiry.outputs_at) == (None, None)
+
     def follow(self) -> None:
         id_ = self.make_done_task()
         news = [self.client.follow(id_, "", 20.0)]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import resource
 import sys
 from typing import Any
 
@@ -37,6 +36,8 @@ class ProgramWatcher:
 
 
 def _measure_children() -> tuple[float, ...]:
+    import resource  # Windows, where the client may run, lacks it
+
     return resource.getrusage(resource.RUSAGE_CHILDREN)
 
 
