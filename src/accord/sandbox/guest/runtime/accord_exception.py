@@ -114,8 +114,6 @@ def _extract_message(name: str, output: str) -> str:
 
 def _describe_frames(traceback: Any) -> list[dict[str, Any]]:
     """Return the frames, outermost first."""
-    import inspect  # imported late, because it takes several milliseconds
-
     entries = []
     while traceback is not None:
         entries.append(traceback)
@@ -125,11 +123,11 @@ def _describe_frames(traceback: Any) -> list[dict[str, Any]]:
     remaining_bytes = _MAX_LOCALS_BYTES
     frames: list[dict[str, Any]] = []
     for entry in reversed(entries):
-        info = inspect.getframeinfo(entry, context=0)
+        code = entry.tb_frame.f_code
         variables = _describe_locals(entry.tb_frame) if remaining_bytes > 0 else {}
         remaining_bytes -= len(_to_json(variables))
-        location = {"file": info.filename[-300:], "line": info.lineno}
-        frames.insert(0, {**location, "function": info.function[:100], "locals": variables})
+        location = {"file": code.co_filename[-300:], "line": entry.tb_lineno}
+        frames.insert(0, {**location, "function": code.co_name[:100], "locals": variables})
     return frames
 
 
