@@ -29,6 +29,7 @@ from accord.programs.locate import PROGRAMS, find_program
 from accord.sandbox.launch.backends import NoSandbox
 from accord.sandbox.launch.landlock import MIN_LANDLOCK_VERSION, landlock_version
 from accord.sandbox.linux import LinuxSandboxProvider
+from accord.sandbox.prepared_parent import can_protect_parent
 from accord.sandbox.selftest import NoHold
 from accord.sandbox.uids import can_mount, can_switch_uids
 from accord.system.clock import SystemClock
@@ -103,6 +104,7 @@ _MACHINE_FEATURES: Mapping[str, tuple[Callable[[], bool], str]] = {
         "root and loop devices",
     ),
     "landlock": (lambda: landlock_version() >= MIN_LANDLOCK_VERSION, "Landlock of Linux 6.1"),
+    "signal scopes": (can_protect_parent, "Landlock of Linux 6.12"),
     "cgroup v1": (Path("/sys/fs/cgroup/memory").is_dir, "the memory controller of cgroup v1"),
     "uid range": (_has_uid_range, "root, or a range in /etc/subuid and newuidmap"),
     "layers": (_can_hold_layers, "a TMPDIR that is not on overlayfs, such as a volume"),

@@ -135,6 +135,13 @@ class ScriptedSandbox:
             crash_record=program.record if command.record_crash else b"",
         )
 
+    def start_parent(self, command: Command) -> None:
+        """Prepare nothing, like a sandbox without a fork server."""
+
+    @property
+    def has_parent(self) -> bool:
+        return False
+
     def save(self, max_files: int, max_bytes: int) -> Iterator[bytes]:
         """Serialize all files, modes and directories."""
         if len(self.files) > max_files or sum(map(len, self.files.values())) > max_bytes:

@@ -166,13 +166,21 @@ class CommandResult(msgspec.Struct, frozen=True, kw_only=True):
     """True if the sandbox's image has been written to. Snapshots do not include such changes."""
 
 
-LapStarter = Callable[[Limits], CommandResult | None]
-"""A function that gives a running program new ``cpu``, ``wall`` and ``output`` limits that count
-from now. Thread-safe.
+class LapStarter(Protocol):
+    """Starts the laps of a running program. Thread-safe."""
 
-Delivers its pending output, and returns its total times and the peak memory of the lap that ends. Returns
-None if it has ended or exceeded a limit: ``Sandbox.run`` then returns soon.
-"""
+    def __call__(
+        self, limits: Limits, pipes: tuple[int, int] | None = None, *, is_exact: bool = True
+    ) -> CommandResult | None:
+        """Give the program new ``cpu``, ``wall`` and ``output`` limits that count from now.
+
+        Delivers its pending output, and returns its total times and the peak memory of the lap that ends.
+        Returns None if it has ended or exceeded a limit: ``Sandbox.run`` then returns soon.
+
+        If the program is sent ``pipes`` for the new lap, their waits count as those of ``Command.pipes``.
+        They must stay open until the next lap. Without ``is_exact``, the wall time so far is not measured,
+        but may be overestimated by a fraction of a second.
+        """
 
 
 class OutputFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -224,6 +232,18 @@ class Sandbox(Protocol):
         Raises Starved if the machine was too busy, or paused, to tell whether the program keeps its time
         limits.
         """
+
+    def start_parent(self, command: Command) -> None:
+        """Try to prepare a Python program for several runs. Only its files may have been written so far.
+
+        If that works, ``has_parent`` becomes true. Call ``run`` only while it is, and only with this command,
+        but with any sealed memfd as stdin. Each run finds the sandbox as it is now, and is charged for the
+        preparation. Any other call ends the parent. Raises SandboxError.
+        """
+
+    @property
+    def has_parent(self) -> bool:
+        """True if the prepared program can run once more. If a run makes it false, close the sandbox."""
 
     def collect(
         self, globs: Sequence[str], max_files: int, max_bytes: int

@@ -32,12 +32,14 @@ from accord.ports.sandbox import (
     ProgramFiles,
 )
 from accord.sandbox.accounting.procfs import CpuAllocator
+from accord.sandbox.command.protocol import can_use_fork_server
 from accord.sandbox.command.run import CommandRun, InitExited
 from accord.sandbox.guest import frames
 from accord.sandbox.guest.frames import ConnectionBroken, SandboxFrame
 from accord.sandbox.guest.safe_paths import MAX_LISTING_BYTES
 from accord.sandbox.guest.snapshot import MAX_ENTRY_OVERHEAD_BYTES
 from accord.sandbox.pool import RunningSandbox
+from accord.sandbox.prepared_parent import can_protect_parent
 from accord.sandbox.refusals import RefusalWriter
 from accord.system.disk import write_all
 
@@ -52,6 +54,8 @@ _MAX_GLOB_COST = 1 << 30
 """Limits pattern characters times path bytes, so that matching takes at most ten seconds."""
 _MAX_COMMAND_BYTES = 6 << 20
 """Linux never accepts more than this for argv and environment combined."""
+_MAX_PARENT_REQUEST_BYTES = 60_000
+"""The native init leaves a much longer request to Python, which does not fork the interpreter for it."""
 _MAX_LISTED_PATH_BYTES = 64 << 10
 
 
@@ -84,6 +88,8 @@ class LinuxSandbox:
         task.
         """
         self._closed = False
+        self._has_run_case = False
+        """True once the prepared parent has run a command."""
 
     @property
     def init_pid(self) -> int:
@@ -199,6 +205,25 @@ class LinuxSandbox:
 
     # -- running -------------------------------------------------------------------------
 
+    def start_parent(self, command: Command) -> None:
+        started = self._started
+        can_fork = can_use_fork_server(
+            command, started.fork_server_env, allows_packages=started.can_fork_with_packages
+        )
+        is_emptied = self._running.reused_files is None and not started.disk_meter.is_on_data_disk
+        if not (can_fork and is_emptied and can_protect_parent()) or started.overlay_fds:
+            return
+
+        argv_and_env = _encode_argv_and_env(command)
+        if sum(len(word) + 4 for word in argv_and_env) < _MAX_PARENT_REQUEST_BYTES:
+            with self._init_request():
+                self._running.start_parent(command, argv_and_env)
+
+    @property
+    def has_parent(self) -> bool:
+        is_clean = not self._has_run_case or self._running.is_wiped
+        return self._running.parent is not None and is_clean and not self._killed
+
     def run(
         self, command: Command, stdout: OutputSink, stderr: OutputSink, stop: threading.Event
     ) -> CommandResult:
@@ -216,8 +241,12 @@ class LinuxSandbox:
     def _run(
         self, command: Command, stdout: OutputSink, stderr: OutputSink, stop: threading.Event
     ) -> CommandResult:
-        argv_and_env = _encode_argv_and_env(command)
+        parent = self._running.parent
+        if parent:  # it has the arguments and the environment already
+            command = msgspec.structs.replace(command, argv=("python3",), env={})
+        argv_and_env = [b"python3"] if parent else _encode_argv_and_env(command)
         self._begin_use()
+        started = parent or self._started
 
         memory_limits = command.limits
         if self._started.disk_meter.is_on_data_disk:  # the files then need only some page cache
@@ -228,12 +257,10 @@ class LinuxSandbox:
         meter = self._running.account.create_meter(memory_limits)
 
         started_at = self._clock.monotonic()
-        cpus = self._cpu_allocator.acquire(
-            self.init_pid, command.processors, self._running.last_cpus
-        )
+        cpus = self._cpu_allocator.acquire(started.pid, command.processors, self._running.last_cpus)
         self._running.last_cpus = cpus
         run = CommandRun(
-            self._started,
+            started,
             meter,
             self._clock,
             command,
@@ -269,6 +296,11 @@ class LinuxSandbox:
             self._cpu_allocator.release(cpus)
 
         self._running.usage_after_wipe = run.disk_usage if run.wiped else None
+        if parent and self._has_run_case:  # the kernel adds the parent's own writes
+            written = max(0, result.bytes_written - parent.preparation.file_bytes)
+            result = msgspec.structs.replace(result, bytes_written=written)
+        self._has_run_case = parent is not None
+
         # Report an image file that did not fit when overlayfs copied it for writing, unless the program
         # was killed, which also interrupts such a copy.
         if self._running.poll_copy_up_failure() and not (result.limit or result.killed):
@@ -416,6 +448,7 @@ class LinuxSandbox:
         self._begin_use()
         self._started.connection.set_timeout(_RESPONSE_TIMEOUT_SECONDS)
         try:
+            self._running.stop_parent()
             yield
         except (ConnectionBroken, ValueError) as error:
             self.kill()

@@ -18,7 +18,7 @@ import msgspec
 
 from accord.core.model.errors import SandboxError
 from accord.ports.clock import Clock
-from accord.ports.sandbox import ImageRoot, Mount, Preload
+from accord.ports.sandbox import Command, ImageRoot, Mount, Preload
 from accord.sandbox.accounting.base import Account, Accounting
 from accord.sandbox.accounting.copy_up import CopyUpMonitor
 from accord.sandbox.accounting.disk import DiskUsage
@@ -26,6 +26,7 @@ from accord.sandbox.cpu_throttle import CpuThrottle
 from accord.sandbox.guest.frames import ConnectionBroken
 from accord.sandbox.launch.backends import SandboxLauncher
 from accord.sandbox.launch.bwrap import StartedSandbox
+from accord.sandbox.prepared_parent import start_parent, stop_parent
 from accord.sandbox.refusals import RefusalLog
 from accord.sandbox.reused_files import ReusedFiles
 from accord.system import logs, syscalls
@@ -50,6 +51,8 @@ class RunningSandbox:
         confidential: bool = False,
     ) -> None:
         self.started = started
+        self.parent: StartedSandbox | None = None
+        """The same sandbox as a prepared parent serves it, while there is one."""
         self._is_confidential = confidential
         self.usage_after_wipe: Sequence[DiskUsage] | None = None
         """The disk usage if the init already wiped the sandbox after the last command, otherwise None."""
@@ -59,7 +62,7 @@ class RunningSandbox:
 
         self._empty_usage = self._restored_usage = self._disk_usage()
         """The disk usage to expect after a wipe, without and with reused files."""
-        self._parent_state = self._read_parent_state()
+        self._scratch_state = self._read_scratch_state()
         self._image_state = self._read_image_state()
 
         self._copy_ups = copy_ups
@@ -110,6 +113,28 @@ class RunningSandbox:
             router = Router(sockets.fds, rules, NetworkRules(), limits, self.refusals.add)
         self._close_router = router.close
 
+    def start_parent(self, command: Command, argv_and_env: Sequence[bytes]) -> None:
+        """Set ``parent``, if the command can have one. Raises ConnectionBroken or SandboxError."""
+        self.parent = start_parent(self.started, command, argv_and_env)
+        if self.parent:  # it has inherited ``last_cpus``
+            self.account.set_parent(self.parent.pid)
+
+    def stop_parent(self) -> None:
+        """End the prepared parent, if there is one. Raises ConnectionBroken."""
+        parent, self.parent = self.parent, None
+        if parent:
+            self.last_cpus = ()  # the init has stayed on those that it had
+            self.account.set_parent(None)
+            stop_parent(self.started, parent)
+
+    @property
+    def is_wiped(self) -> bool:
+        """True if the last command has left nothing behind, and the init has removed all files."""
+        return (
+            self.usage_after_wipe == self._empty_usage
+            and self._read_scratch_state() == self._scratch_state
+        )
+
     def retain_files(self, snapshot_fd: int) -> None:
         """Keep the files just restored from ``snapshot_fd`` for the next test case, if they can be
         watched.
@@ -133,10 +158,14 @@ class RunningSandbox:
 
         The host verifies the result against the recorded disk usage, rather than trusting the init.
         """
+        try:
+            self.stop_parent()
+        except ConnectionBroken:
+            return False
         return (
             not self.has_modified_image
             and self._wipe_files()
-            and self._read_parent_state() == self._parent_state
+            and self._read_scratch_state() == self._scratch_state
         )
 
     @property
@@ -157,7 +186,7 @@ class RunningSandbox:
             for upper in map(os.fstat, self.started.overlay_fds[:1])
         ]
 
-    def _read_parent_state(self) -> tuple[int, ...]:
+    def _read_scratch_state(self) -> tuple[int, ...]:
         """Return metadata that changes if a program touches the work directory's parent, which no
         wipe restores.
         """
@@ -258,6 +287,8 @@ class RunningSandbox:
             self._copy_ups.forget(self._copy_up_watch)
         self._drop_reused_files()
         self.started.connection.socket.close()
+        if self.parent:
+            self.parent.connection.socket.close()
         for fd in (
             self.started.pidfd,
             self.started.launcher_pidfd,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
-from accord.core.model.limits import Limits
 from accord.ports.sandbox import CommandResult, LapStarter, OutputSink
 
 _MAX_REFUSALS = 10
@@ -64,8 +64,8 @@ class RefusalWriter:
         """Call a command's ``on_running``, so that each task of a warm worker gets its own refusals."""
         on_running(partial(self._start_lap, start_lap))
 
-    def _start_lap(self, start_lap: LapStarter, limits: Limits) -> CommandResult | None:
-        usage = start_lap(limits)
+    def _start_lap(self, start_lap: LapStarter, *args: Any, **options: Any) -> CommandResult | None:
+        usage = start_lap(*args, **options)
         if usage is not None:  # otherwise the command has ended
             self.finish_task()
         return usage

@@ -253,7 +253,9 @@ def test_normal_exit_skips_copy_on_write_teardown(provider):
         sandbox.close()
         return after - before
 
-    assert faults(b"pass") < 0.9 * faults(b"raise SystemExit")
+    with_finalizer = faults(b"file = open('main.py')")
+    assert faults(b"pass") < 0.9 * with_finalizer
+    assert with_finalizer < 0.9 * faults(b"raise SystemExit")
 
 
 def test_a_file_is_written_without_a_fork(provider):

@@ -220,3 +220,15 @@ def test_a_sleep_that_no_sample_saw_does_not_pass(measure):
 def test_late_samples_do_not_starve_a_single_thread_that_never_sleeps(measure):
     program = [(b"main", *[wait(0.9), run(0.15)] * 3)]
     assert measure(program, sample_every(0.8, 3.15), 3.15) == ("ok", pytest.approx(0.45))
+
+
+def test_the_doubt_about_earlier_laps_does_not_make_a_later_one_undecidable(measure, monkeypatch):
+    finish = wall_time.WallMeter.finish
+
+    def finish_new_lap(meter, *arguments):
+        meter.set_limit(meter.last_charged + 0.2)
+        return finish(meter, *arguments)
+
+    monkeypatch.setattr(wall_time.WallMeter, "finish", finish_new_lap)
+    main = (wait(0.3), run(0.002), sleep(0.65), wait(0.3), run(0.002), wait())
+    assert measure(make_jvm(main), [0.01, 0.25, 1.0, 1.3], 1.4)[0] == "ok"

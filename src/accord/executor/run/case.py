@@ -250,8 +250,9 @@ def run_case(run: Run, runner: ProgramRunner, plan: CasePlan, index: int) -> Cas
 
     A problem's test case is repeated if it ends just over a time limit. Raises if it cannot be run.
 
-    If the runner is open, it must be prepared and unused. It is cleaned up afterwards.
+    If the runner is open, it must be prepared and unused, and so it is afterwards.
     """
+    had_parent = runner.has_parent
     fastest = _run_passes(run, runner, plan, index, f"case-{index}-")
     runs = 1
     while plan.is_problem and runs < _MAX_BORDERLINE_RUNS and _is_borderline(fastest.result):
@@ -259,23 +260,24 @@ def run_case(run: Run, runner: ProgramRunner, plan: CasePlan, index: int) -> Cas
         outcome = _run_passes(run, runner, plan, index, f"case-{index}.{runs}-")
         fastest, slower = sorted((fastest, outcome), key=_slowness)
         _delete_outputs(slower)
-    return replace(_confirm_memory_verdict(run, runner, plan, fastest), runs=runs)
+    if had_parent or runner.preload != Preload():
+        fastest = _confirm_memory_verdict(run, runner, plan, fastest)
+    return replace(fastest, runs=runs)
 
 
 def _confirm_memory_verdict(
     run: Run, runner: ProgramRunner, plan: CasePlan, outcome: CaseOutcome
 ) -> CaseOutcome:
-    """Repeat a test case without preloading if it came close to its memory limit.
+    """Repeat a test case without preloading or a parent if it came close to its memory limit.
 
     The second run can change the verdict only to a memory limit, so the program gets no second guess.
     """
-    preload = runner.preload
-    if preload == Preload():
-        return outcome
     limits = plan.spec.cases[outcome.index].limits or plan.spec.execute.limits
     if not may_owe_success_to_preload(outcome.result.execute or StepResult(), limits.memory):
         return outcome
-    runner.preload = Preload()
+
+    runner.clean_up()
+    preload, runner.preload = runner.preload, Preload()
     try:
         repeated = _run_passes(run, runner, plan, outcome.index, f"case-{outcome.index}.memory-")
     finally:
@@ -342,7 +344,7 @@ def _run_passes(
     def run_pass(spec: Spec, mode: TestMode = TestMode()) -> tuple[Result, CheckResult]:
         outputs.discard()
         try:
-            _open_prepared(run, runner, plan)
+            open_prepared(run, runner, plan)
             for path, content in case.files.items():
                 runner.sandbox.write(path, outputs.read(content))
             hidden_index = index if is_hidden else None
@@ -359,7 +361,7 @@ def _run_passes(
                 mode=mode,
             )
         finally:
-            runner.clean_up()
+            runner.end_case()
 
     try:
         spec = spec_for_case(plan.spec, case)
@@ -395,7 +397,8 @@ def _run_passes(
     )
 
 
-def _open_prepared(run: Run, runner: ProgramRunner, plan: CasePlan) -> None:
+def open_prepared(run: Run, runner: ProgramRunner, plan: CasePlan) -> None:
+    """Give the runner a sandbox with the prepared program, unless it has one."""
     if run.cleanup_error is not None:
         raise SandboxError(run.cleanup_error)
     if not runner.is_open:

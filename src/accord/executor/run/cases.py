@@ -53,6 +53,7 @@ from accord.executor.run.case import (
     SpilledStream,
     create_case_runner,
     load_cases,
+    open_prepared,
     run_aggregator,
     run_case,
 )
@@ -61,7 +62,9 @@ from accord.executor.run.context import NO_CASE_CUTOFF, CaseChunk, Run, StopReas
 from accord.executor.run.failures import RunFailed, failure_from, internal_failure
 from accord.executor.run.machine_faults import confirm_verdict
 from accord.executor.run.outputs import COMPILE_PREFIX, STREAM_NAMES, Outputs
+from accord.executor.run.preload import can_preload
 from accord.executor.run.program_runner import ProgramRunner
+from accord.executor.run.step import MAX_MEMORY_STDIN_BYTES
 from accord.executor.spool import read_file_chunks
 
 _MAX_STREAM_BYTES = 1 << 30
@@ -78,6 +81,8 @@ Chunks shrink as fewer test cases remain, so all slots finish at about the same 
 _SMALL_SOURCE_BYTES = 64 << 10
 _FEW_CASES = 30
 """Up to these sizes, writing the source for each test case is faster than using a snapshot."""
+_MIN_CASES_FOR_PARENT = 3
+"""A prepared parent costs about as much as it saves in two test cases."""
 
 replace = msgspec.structs.replace
 
@@ -105,8 +110,12 @@ def run_cases(run: Run, outputs: Outputs) -> Result:
         if verdict is not Verdict.OK:
             return Result(verdict=verdict, compile=compiled, points=0.0 if plan.test_set else None)
 
+        if _may_have_parent(plan, len(plan.spec.cases)):
+            runner.start_parent()
         is_switching = plan.first_confidential != NO_CASE_CUTOFF and not run.is_confidential
-        if _needs_snapshot(plan) or (is_switching and plan.spec.compile):
+        if (_needs_snapshot(plan) and not runner.has_parent) or (
+            is_switching and plan.spec.compile
+        ):
             snapshot = run.directory / "prepared"
             runner.save_snapshot(snapshot)
             plan = replace(plan, snapshot=snapshot)
@@ -122,8 +131,11 @@ def run_cases(run: Run, outputs: Outputs) -> Result:
             _run_released_cases(run, runner, plan, queue)
 
     merger.discard_unmerged()
-    for path in filter(None, (plan.snapshot, *run.directory.glob(f"{CHECKER_SNAPSHOT_PREFIX}*"))):
-        path.unlink(missing_ok=True)
+    if run.directory.exists():  # most runs have no files
+        for path in filter(
+            None, (plan.snapshot, *run.directory.glob(f"{CHECKER_SNAPSHOT_PREFIX}*"))
+        ):
+            path.unlink(missing_ok=True)
 
     if queue.failure is not None:
         raise RunFailed(queue.failure)
@@ -158,6 +170,9 @@ def run_chunk(run: Run, chunk: CaseChunk) -> ChunkReport:
         plan = replace(load_cases(run), snapshot=Path(chunk.snapshot) if chunk.snapshot else None)
         run.is_confidential = chunk.indexes[0] >= plan.first_confidential
         with create_case_runner(run, plan) as runner:
+            if plan.snapshot is None and _may_have_parent(plan, len(chunk.indexes)):
+                open_prepared(run, runner, plan)
+                runner.start_parent()
             for index in filter(run.control.needs_case, chunk.indexes):
                 report = _try_case(run, runner, plan, index)
                 outcomes += report.outcomes
@@ -222,6 +237,27 @@ def _wall_seconds(outcome: CaseOutcome) -> float:
 
 def _exceeds_total_timeout(spec: Spec, seconds: float) -> bool:
     return spec.total_timeout is not None and seconds > spec.total_timeout
+
+
+def _may_have_parent(plan: CasePlan, case_count: int) -> bool:
+    """Return whether so many test cases should be forked from a prepared parent, if the sandbox has that.
+
+    They must differ only in their input. A problem's test cases are left out, because the sandbox of a
+    hidden one is closed to evict what it has read.
+    """
+    spec = plan.spec
+    has_only_source = not (spec.compile or spec.data or spec.outputs or spec.interactor)
+    return (
+        case_count >= _MIN_CASES_FOR_PARENT
+        and has_only_source
+        and not (plan.is_problem or spec.live_input or spec.network)
+        and can_preload(spec)
+        and not any(case.files or case.args or case.limits for case in spec.cases)
+        and all(
+            stdin is None or stdin.size <= MAX_MEMORY_STDIN_BYTES
+            for stdin in (spec.execute.stdin, *(case.stdin for case in spec.cases))
+        )
+    )
 
 
 def _needs_snapshot(plan: CasePlan) -> bool:

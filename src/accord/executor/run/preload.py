@@ -27,7 +27,9 @@ ALL_MODULES = USUAL_MODULES + _RARER_MODULES
 
 Each cached module slows every fork a little, but each selection needs its own sandbox. So there are two.
 """
-TESTER_PRELOAD = Preload(imported=("accord_tester",), cached=USUAL_MODULES)
+TESTER_PRELOAD = Preload(
+    imported=("accord_tester",), cached=USUAL_MODULES
+)
 _MAX_SAVED_BYTES = 8 * MIB
 """An upper bound on how much preloading lowers the reported memory of one process."""
 _MIN_MEMORY_BYTES = 32 * MIB
@@ -43,12 +45,17 @@ full of empty lines.
 _NUMPY_DEPENDENCIES = sys.stdlib_module_names | {"numpy"}
 
 
+def can_preload(spec: Spec) -> bool:
+    """Return whether a task's program may inherit work that was done before it started."""
+    is_python = has_function_tests(spec) or toolchain_language(spec.language or "") == "python"
+    return is_python and spec.execute.limits.memory >= _MIN_MEMORY_BYTES
+
+
 def choose_preload(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> Preload:
     """Return the modules for a task's program. ``read`` returns the bytes of a content."""
-    is_function_test = has_function_tests(spec)
-    is_python = toolchain_language(spec.language or "") == "python"
-    if not (is_function_test or is_python) or spec.execute.limits.memory < _MIN_MEMORY_BYTES:
+    if not can_preload(spec):
         return Preload()
+    is_function_test = has_function_tests(spec)
     if not spec.cases or (len(spec.cases) == 1 and not is_function_test):
         return _choose_for_single_run(spec, read)
 

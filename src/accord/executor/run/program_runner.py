@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -98,6 +99,7 @@ class ProgramRunner:
         self._sandbox: Sandbox | None = None
         self._environment: UnpackedEnvironment | None = None
         self._has_modified_image = False
+        self._parent_command: Command | None = None
 
     def __enter__(self) -> ProgramRunner:
         return self
@@ -208,6 +210,7 @@ class ProgramRunner:
     def clean_up(self) -> None:
         """Close the sandbox, if one is open. Never raises: a failure sets the run's ``cleanup_error``."""
         sandbox, self._sandbox = self._sandbox, None
+        self._parent_command = None
         if sandbox is None:
             return
         self._run.control.detach(sandbox)
@@ -219,6 +222,11 @@ class ProgramRunner:
                 extra={"action": "slot_lost", "task": self._task.id, "slot": self._slot},
             )
             self._run.cleanup_error = f"The sandbox could not be cleaned up: {error}"
+
+    def end_case(self) -> None:
+        """Like ``clean_up``, but a sandbox whose parent can run another test case stays open."""
+        if not self.has_parent:
+            self.clean_up()
 
     # -- prepare -------------------------------------------------------------------------
 
@@ -233,6 +241,19 @@ class ProgramRunner:
         if self._spec.data is not None and verdict is Verdict.OK:
             self.sandbox.unpack(self._run.read(self._spec.data), "data")
         return compiled, verdict
+
+    def start_parent(self) -> None:
+        """Try to give the prepared program a parent, from which ``execute`` forks it until ``clean_up``.
+
+        Each such call must have the spec's own step, and no other option than a stdin in memory.
+        """
+        command = self._build_execute_command(self._spec.execute, record_exceptions=True)
+        self.sandbox.start_parent(command)
+        self._parent_command = command if self.sandbox.has_parent else None
+
+    @property
+    def has_parent(self) -> bool:
+        return self._parent_command is not None and self.sandbox.has_parent
 
     def write_source(self) -> None:
         source = self._spec.source
@@ -363,7 +384,11 @@ class ProgramRunner:
         if content is None or not content.size:
             return nullcontext()
         chunks = (read or self._run.read)(content)
-        return open_anonymous_file(content.size, chunks, self._run.directory.parent)
+        return open_anonymous_file(content.size, chunks, self._temp_dir)
+
+    @functools.cached_property
+    def _temp_dir(self) -> Path:
+        return self._run.directory.parent
 
     def execute(
         self,
@@ -384,19 +409,23 @@ class ProgramRunner:
         """
         record_exceptions &= not watchdog  # both use descriptor 3
         command = replace(
-            self.build_command(step, stdin, record_exceptions=record_exceptions),
+            self._parent_command
+            or self._build_execute_command(step, record_exceptions=record_exceptions),
+            stdin=stdin,
             pipes=pipes,
             overtime=overtime,
             watchdog=watchdog,
             on_start=on_start,
-            processors=self._run.cpu_count,
-            is_last=not self._spec.outputs,
         )
         is_comparison = is_comparison_number(self._run.assignment.number)
         phase = Phase.CHECKING if is_comparison else Phase.RUNNING
         result = self._run_step(step, command, outputs, phase)
         secrets = secrets_of(step, self._spec.compile)
         return step_result(result, secrets), verdict_of(result, Verdict.RUNTIME_ERROR)
+
+    def _build_execute_command(self, step: Step, *, record_exceptions: bool) -> Command:
+        command = self.build_command(step, None, record_exceptions=record_exceptions)
+        return replace(command, processors=self._run.cpu_count, is_last=not self._spec.outputs)
 
     def _run_step(
         self, step: Step, command: Command, outputs: Outputs, phase: Phase

@@ -23,7 +23,7 @@ from accord.sandbox.launch.mounts import STDIN_MEMFD_NAME
 from accord.system import disk, syscalls
 from accord.system.disk import write_all
 
-_MAX_MEMORY_STDIN_BYTES = 64 << 20
+MAX_MEMORY_STDIN_BYTES = 64 << 20
 """Stdin up to this size is held in memory and is seekable. Larger input is piped from a file."""
 _HEAP_ERROR_SEARCH_BYTES = 256 << 10
 """How much of the end of stderr is searched for an out-of-memory error. The error is followed by a
@@ -70,7 +70,7 @@ def open_anonymous_file(size: int, chunks: Iterable[bytes], temp_dir: Path) -> I
 
     The file has no path, inside or outside the sandbox, and the program cannot modify it.
     """
-    in_memory = size <= _MAX_MEMORY_STDIN_BYTES
+    in_memory = size <= MAX_MEMORY_STDIN_BYTES
     if in_memory:
         fd = syscalls.memfd_create(STDIN_MEMFD_NAME)
     else:

@@ -1,7 +1,7 @@
 """The imports that the harnesses of contests put before a Python sample.
 
-Each test runs in a new process, where all of them would take longer than a typical test. So a sample gets
-only the imports that define a name which occurs in it.
+Each test runs in a new process, for which each imported name has a cost. So a sample gets only the imports
+that define a name which occurs in it.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from collections.abc import Collection
 from typing import Literal
 
 from accord.grader import python_source
+from accord.sandbox.guest.prelude import LIFT_DIGIT_LIMIT, RAISE_RECURSION_LIMIT
 
 Prelude = Literal["LiveCodeBench", "APPS", "all", "none"]
 """The harness whose imports a sample gets. TACO's has those of APPS.
@@ -30,7 +31,7 @@ _STATEMENTS: dict[Prelude, tuple[str, ...]] = {
     "LiveCodeBench": (
         *(f"from {module} import *" for module in (*_LIVECODEBENCH_MODULES, "builtins", "typing")),
         *(f"import {module}" for module in _LIVECODEBENCH_MODULES),
-        "__import__('sys').setrecursionlimit(50_000)",
+        RAISE_RECURSION_LIMIT,
     ),
     "APPS": (
         *(f"import {module}" for module in _APPS_MODULES),
@@ -97,8 +98,6 @@ _USUAL_MODULES = (
 )
 _FAST_MODULES = ("builtins", "heapq", "itertools", "math", "sys")
 """These are always imported, because the executor's Python may have names in them that this one lacks."""
-_LIFT_DIGIT_LIMIT = "getattr(__import__('sys'), 'set_int_max_str_digits', int)(0)"
-"""Contests' judges print numbers of any length."""
 _NUMPY_USE_PATTERN = re.compile(r"""^(?:[^#\n]|#["'])*?\bnp\.""", re.MULTILINE)
 _VARIABLE_PATTERN = re.compile(r"(?<![\w.])\w+")
 """A name other than an attribute. Nearly every sample calls ``.split``, which does not need ``re``."""
@@ -126,7 +125,7 @@ def build_prelude(prelude: Prelude, program: str, entry_points: Collection[str] 
     if prelude == "all" and (classes := words & _NODE_CLASSES):
         statements.append(write_leetcode_nodes(classes))
     statements += [f"globals().pop({name!r}, None)" for name in entry_points if name not in words]
-    return "".join(f"{statement}\n" for statement in (*statements, _LIFT_DIGIT_LIMIT))
+    return "".join(f"{statement}\n" for statement in (*statements, LIFT_DIGIT_LIMIT))
 
 
 def write_leetcode_nodes(names: Collection[str], excluded: Collection[str] = ()) -> str:

@@ -105,6 +105,9 @@ class Account(Protocol):
     def create_meter(self, limits: Limits) -> Meter:
         """Return a meter for the next command. The previous one must be finished. Raises SandboxError."""
 
+    def set_parent(self, pid: int | None) -> None:
+        """Measure later commands as children of this prepared parent, or with None, of the init again."""
+
     def evict_page_cache(self) -> None:
         """Evict the file pages that the sandbox brought into memory, if this method knows which they are.
 

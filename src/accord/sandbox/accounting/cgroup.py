@@ -35,8 +35,6 @@ _UNLIMITED = 1 << 62
 _MAX_CONTROL_FILE_BYTES = 16 << 10
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _HUGE_PAGE_BYTES = _PAGE_BYTES // 8 * _PAGE_BYTES
-_INIT_PROCESSES = 1
-"""The processes that are added to the limit, because the sandbox's init is in the cgroup too."""
 _IDLE_INIT_CPU_SECONDS = 0.0003
 """An init that used less CPU time than this between two commands still has the same memory usage."""
 _DEFAULT_CPU_SHARES = "1024"
@@ -234,8 +232,13 @@ class _CgroupAccount(abc.ABC):
         self._groups = groups
         # With v2, all three are the same cgroup.
         self._memory, self._pids, self._cpu = (groups * 3)[:3]
-        self._memory_limit = self._hard_memory_limit = self._process_limit = _UNLIMITED
+        self._memory_limit = self._hard_memory_limit = _UNLIMITED
+        self._init_pid = init_pid
         self._write_counter = WriteCounter(init_pid)
+        self._own_processes = 1
+        """The init, and a prepared parent if there is one. They are in the cgroup too."""
+        self._max_pids = _UNLIMITED
+        self._is_baseline_stale = False
         self._peak_memory = 0
         self._peak_processes = 0
         """The highest memory use and process count sampled during the current command."""
@@ -264,9 +267,9 @@ class _CgroupAccount(abc.ABC):
             if self._hard_memory_limit != hard_limit:
                 self._set_hard_memory_limit(hard_limit)
                 self._hard_memory_limit = hard_limit
-            if self._process_limit != limits.processes:
-                self._pids.write("pids.max", str(limits.processes + _INIT_PROCESSES))
-                self._process_limit = limits.processes
+            if self._max_pids != (max_pids := limits.processes + self._own_processes):
+                self._pids.write("pids.max", str(max_pids))
+                self._max_pids = max_pids
             self._reset_peak_memory()
         except OSError as error:
             raise SandboxError(f"Cannot set up a cgroup: {error.strerror}.") from error
@@ -274,13 +277,20 @@ class _CgroupAccount(abc.ABC):
         self._write_counter.reset()
         self._memory_limit = limits.memory
         self._peak_memory = 0
-        self._peak_processes = _INIT_PROCESSES
+        self._peak_processes = self._own_processes
 
-        if self._read_cpu_seconds() > _IDLE_INIT_CPU_SECONDS:
+        if self._read_cpu_seconds() > _IDLE_INIT_CPU_SECONDS or self._is_baseline_stale:
+            self._is_baseline_stale = False
             self._memory_before = self._read_memory()[0]
             self._pids_peak_before = self._pids.read_int("pids.peak")
         self._cpu_before = self._cpu_now
         return self
+
+    def set_parent(self, pid: int | None) -> None:
+        self._write_counter.close()
+        self._write_counter = WriteCounter(pid or self._init_pid)
+        self._own_processes = 2 if pid else 1
+        self._is_baseline_stale = True
 
     def is_idle(self) -> bool:
         return self._read_total_cpu_seconds() == self._cpu_now
@@ -293,13 +303,13 @@ class _CgroupAccount(abc.ABC):
         self._peak_memory = max(self._peak_memory, memory)
 
         # The kernel counts a fork before it refuses it, so the counter can briefly exceed the limit.
-        processes = min(self._pids.read_int("pids.current"), self._process_limit + _INIT_PROCESSES)
+        processes = min(self._pids.read_int("pids.current"), self._max_pids)
         self._peak_processes = max(self._peak_processes, processes)
         return UsageSample(
             cpu=cpu,
             memory=memory,
             shared_memory=shared,
-            processes=processes - _INIT_PROCESSES,
+            processes=processes - self._own_processes,
             out_of_memory=self._read_oom_kills() > self._oom_kills_before,
         )
 
@@ -308,7 +318,7 @@ class _CgroupAccount(abc.ABC):
         pids_peak = self._pids.read_int("pids.peak")
         refused = self._refused_forks_before
         # Count refused forks only if the command reached the limit, or the kernel has no pids.peak.
-        if not 0 < pids_peak <= self._process_limit:
+        if not 0 < pids_peak < self._max_pids:
             refused = self._pids.read_field("pids.events", "max")
 
         peak_memory, max_peak_memory = self._read_peak_memory()
@@ -319,7 +329,7 @@ class _CgroupAccount(abc.ABC):
             processes=max(
                 1,
                 (pids_peak if pids_peak > self._pids_peak_before else self._peak_processes)
-                - _INIT_PROCESSES,
+                - self._own_processes,
             ),
             out_of_memory=oom_kills > self._oom_kills_before,
             hit_process_limit=refused > self._refused_forks_before,

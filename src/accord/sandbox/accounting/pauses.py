@@ -35,6 +35,13 @@ class PauseMeter:
         if abs(wall - elapsed) > _MIN_PAUSE_SECONDS:
             self._jumped_seconds += abs(wall - elapsed)
 
+    def finish(self) -> None:
+        """Like ``tick``, for the last time. Most commands are too short to have had a pause."""
+        started, _, wall = self._last
+        clocks = self._clock.monotonic() - started, self._clock.now() - wall
+        if not all(0 <= elapsed <= _MIN_PAUSE_SECONDS for elapsed in clocks):
+            self.tick()
+
     def reset(self) -> float:
         """Start again from zero. Return the seconds of pauses and clock jumps so far."""
         seconds = self.paused_seconds + self._jumped_seconds

@@ -59,12 +59,17 @@ class ProcAccounting:
 
 class _ProcAccount:
     def __init__(self, init_pid: int) -> None:
-        self._init_pid = init_pid
+        self._init_pid = self._root_pid = init_pid
         self._write_counter = WriteCounter(init_pid)
 
     def create_meter(self, limits: Limits) -> Meter:
         self._write_counter.reset()
-        return _ProcMeter(limits, self._init_pid, self._write_counter)
+        return _ProcMeter(limits, self._root_pid, self._write_counter)
+
+    def set_parent(self, pid: int | None) -> None:
+        self._root_pid = pid or self._init_pid
+        self._write_counter.close()
+        self._write_counter = WriteCounter(self._root_pid)
 
     def evict_page_cache(self) -> None:
         """Do nothing: without a cgroup, the kernel does not record which cached pages a sandbox has read."""
@@ -411,19 +416,20 @@ class CpuAllocator:
         start = number * max(1, len(self._cpus) // self._row_length) % len(self._cpus)
         self._cpus = self._cpus[start:] + self._cpus[:start]
 
-    def acquire(self, init_pid: int, count: int, preferred: Sequence[int] = ()) -> list[int]:
+    def acquire(self, init_pid: int, count: int, current: Sequence[int] = ()) -> list[int]:
         """Pin the init, and so its future children, to ``count`` CPUs (0: all), and return them.
 
-        The least loaded CPUs are chosen. Ties go to ``preferred``, whose caches are still warm.
+        The least loaded CPUs are chosen. Ties go to the ``current`` ones, to which it is pinned already.
         """
         with self._lock:
-            if count and len(preferred) == count and not any(map(self._load, preferred)):
-                chosen = list(preferred)
+            if count and len(current) == count and not any(map(self._load, current)):
+                chosen = list(current)
             else:
-                chosen = sorted(dict.fromkeys((*preferred, *self._cpus)), key=self._load)
+                chosen = sorted(dict.fromkeys((*current, *self._cpus)), key=self._load)
                 chosen = chosen[: count or None]
             self._add(chosen, 1)
-        _set_affinity(init_pid, chosen)
+        if chosen != list(current):
+            _set_affinity(init_pid, chosen)
         return chosen
 
     def release(self, cpus: Sequence[int]) -> None:

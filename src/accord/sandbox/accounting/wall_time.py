@@ -16,13 +16,12 @@ blocked in the kernel, T is stopped, and Z and X have exited.
 
 from __future__ import annotations
 
-import contextlib
 import math
 import os
 import select
 import threading
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
@@ -109,6 +108,8 @@ class WallMeter:
         self._baseline: tuple[float, float, dict[int, float]] | None = None
         """The time, the command's CPU time and each CPU's idle time at the first sample."""
         self._window_start = (self._started_at, 0.0)
+        self._settled = (0.0, self._started_at)
+        """The charged time and the real time at which the limit was set."""
 
         self._sleeps = SleepTracker(threads.read_timeout)
         self._was_active = True
@@ -119,6 +120,7 @@ class WallMeter:
         self._blocked_by_host = False
         self._partner: WallMeter | None = None
         self._partner_pipe = -1
+        self._pairing_key: frozenset[int] | None = None
         self._has_ended = False
         self._killed_at = math.inf
 
@@ -148,21 +150,25 @@ class WallMeter:
         """The time until ``sample_if_due`` takes a sample; negative if one is overdue."""
         return self._sampled_at + self._interval - threads.read_clock()
 
-    @contextlib.contextmanager
-    def interacting(self, pipes: tuple[int, int]) -> Iterator[None]:
-        """Pair this command with the one at the other end of its pipes, whose waits delay it too."""
-        key = frozenset(os.fstat(fd).st_ino for fd in pipes)
-        self._partner_pipe = pipes[0]
+    def pair(self, pipes: tuple[int, int] | None) -> None:
+        """Pair this command with the one at the other end of its pipes, whose waits delay it too.
+
+        That ends its previous pairing. Call it with None at the command's end.
+        """
+        if pipes is None and self._pairing_key is None:
+            return
+        key = pipes and frozenset(os.fstat(fd).st_ino for fd in pipes)
         with _pairing_lock:
+            _meter_by_pipes.pop(self._pairing_key, None)
+            self._pairing_key = key
+            self._partner = None
+            self._has_ended = pipes is None
+            if pipes is None:
+                return
+            self._partner_pipe = pipes[0]
             if (partner := _meter_by_pipes.setdefault(key, self)) is not self:
                 self._partner = partner
                 partner._partner = self
-        try:
-            yield
-        finally:
-            self._has_ended = True
-            with _pairing_lock:
-                _meter_by_pipes.pop(key, None)
 
     def note_started(self, pidfd: int) -> None:
         """Record which process is the program. Other children of the init may still be exiting."""
@@ -181,7 +187,9 @@ class WallMeter:
         self._interval = 0.0
 
     def set_limit(self, limit: float) -> None:
+        """Set a new limit for the total time. The time that was charged so far is no longer in doubt."""
         self._limit = limit
+        self._settled = self.last_charged, self._sampled_at
         self._interval = self._plan_interval(self.last_charged)
 
     def sample_if_due(self, cpu: float) -> float | None:
@@ -275,7 +283,9 @@ class WallMeter:
         unseen = max(self._sleeps.max_unseen_sleep, interval if was_sampled else 0.0)
         if self._is_single_threaded:  # the only thread's totals are known
             unseen = min(unseen, elapsed - leader_active)
-        max_wall = max(charged, min(max(self._sleeps.max_wall, unseen), elapsed))
+        settled, settled_at = self._settled
+        possible = min(elapsed, settled + ended_at - settled_at)
+        max_wall = max(charged, min(max(self._sleeps.max_wall, unseen), possible))
 
         self.is_undecidable = min_wall < self._limit <= max_wall
         return charged
@@ -297,7 +307,8 @@ class WallMeter:
         for tid, sample in samples.items():
             known = previous.pop(tid, None)
             thread = self._threads[tid] = known or _Thread()
-            if tid not in own:
+            # A partner's thread that is older than this command has run for others before.
+            if tid not in own and (known or sample.ran <= now - self._started_at):
                 partner_cpu += min(interval, sample.ran - thread.ran)
 
             # The kernel reports a wait only when it ends. Assume that a runnable thread has waited
@@ -422,7 +433,7 @@ class WallMeter:
         return min(_MAX_INTERVAL_SECONDS, max(_MIN_INTERVAL_SECONDS, interval))
 
 
-_meter_by_pipes: dict[frozenset[int], WallMeter] = {}
+_meter_by_pipes: dict[frozenset[int] | None, WallMeter] = {}
 _pairing_lock = threading.Lock()
 
 

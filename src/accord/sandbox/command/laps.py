@@ -1,4 +1,4 @@
-"""Gives a warm worker new limits for each task that it serves. One such period is a lap."""
+"""Gives a warm worker or a resident tester new limits for each task. One such period is a lap."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ class Laps:
         self.is_over = False
         """True once the command has ended."""
 
-    def start(self, limits: Limits) -> CommandResult | None:
-        """Give the running program new limits that count from now, and return its usage so far.
-
-        Return None if it has ended or exceeded a limit.
-        """
+    def start(
+        self, limits: Limits, pipes: tuple[int, int] | None = None, *, is_exact: bool = True
+    ) -> CommandResult | None:
+        """A ``LapStarter``."""
         with self.lock:
             if self.is_over:
                 return None
             self._io.drain_output()
-            usage = self._enforcer.renew(limits, self._clock.monotonic())
+            usage = self._enforcer.renew(limits, self._clock.monotonic(), is_exact=is_exact)
             if usage is not None:
                 self._io.output.remaining_bytes = limits.output
+            self._enforcer.wall_meter.pair(pipes if usage else None)
             return usage

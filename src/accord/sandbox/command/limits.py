@@ -157,18 +157,19 @@ class LimitEnforcer:
         elif now >= self.schedule.next_at:
             self._sample_usage(now)
 
-    def renew(self, limits: Limits, now: float) -> CommandResult | None:
+    def renew(self, limits: Limits, now: float, *, is_exact: bool) -> CommandResult | None:
         """Grant the time of ``limits`` from now on, and return the usage so far.
 
         If the program has exceeded a limit, kill it and return None.
         """
-        self.wall_meter.request_sample()
+        if is_exact:
+            self.wall_meter.request_sample()
         self._sample_usage(now)
         if self._exceeded_limits or self.program.was_killed:
             self.program.kill()
             return None
         cpu = self._sampled_cpu or 0.0
-        wall = self.wall_meter.last_charged
+        wall = self.wall_meter.last_charged if is_exact else self.wall_meter.max_charged
         self._limits = msgspec.structs.replace(
             self._limits, cpu=cpu + limits.cpu, wall=wall + limits.wall
         )
@@ -376,9 +377,13 @@ class LimitEnforcer:
             self._exceeded_limits.add("disk")
         elif total.out_of_memory:
             self._exceeded_limits.add("memory")
+        cpu += self._sandbox.preparation.cpu_seconds
         if cpu >= self._limits.cpu:
             self._exceeded_limits.add("cpu")
-        if code == -signal.SIGXFSZ or self._has_truncated_file(file_bytes, code):
+        # The init wipes the files only if none of them is at the limit.
+        if code == -signal.SIGXFSZ or (
+            not done.wiped and self._has_truncated_file(file_bytes, code)
+        ):
             self._exceeded_limits.add("file")
         if code != 0 and not self._stopped and total.hit_process_limit:
             self._exceeded_limits.add("processes")
@@ -424,7 +429,8 @@ class LimitEnforcer:
         cpu = max(cpu, total.sampled_cpu) + self._supervisor_meter.read_seconds()
         max_rss = done.max_rss_bytes - self._cached_bytes
         peak_memory = max(total.peak_memory, min(max_rss, total.max_peak_memory))
-        peak_memory += self._imported_bytes if self._has_cgroup else -self._cached_bytes
+        inherited_bytes = self._imported_bytes + self._sandbox.preparation.memory_bytes
+        peak_memory += inherited_bytes if self._has_cgroup else -self._cached_bytes
         if not self._has_cgroup or not peak_memory:  # a cgroup may miss a very short program
             peak_memory = max(peak_memory, max_rss)
         return cpu, max(0, peak_memory)

@@ -30,7 +30,6 @@ _DONE_FIELDS = 7
 _INVALID_NUMBERS_MESSAGE = "The sandbox init reported invalid measurements."
 _MAX_NUMBER_DIGITS = 15
 """The maximum length of the numbers that the init reports (microseconds, KiB or bytes)."""
-_INIT_PROCESSES = 1
 _PER_USER_RLIMITS = {resource.RLIMIT_SIGPENDING: 1024, resource.RLIMIT_MSGQUEUE: 200_000}
 """Queued signals and POSIX message queues are counted per uid, so all sandboxes of an unprivileged
 executor share them.
@@ -89,13 +88,13 @@ def parse_done_frame(frame: SandboxFrame) -> DoneFrame:
         raise SandboxError("The sandbox init sent an invalid response.")
     status, cpu_micros, max_rss_kib, wiped, started_at, ended_at, leader_active = frame.fields
     return DoneFrame(
-        wait_status=_parse_number(status),
-        cpu_time=_parse_number(cpu_micros) / 1e6,
-        max_rss_bytes=_parse_number(max_rss_kib) * 1024,
+        wait_status=parse_number(status),
+        cpu_time=parse_number(cpu_micros) / 1e6,
+        max_rss_bytes=parse_number(max_rss_kib) * 1024,
         wiped=wiped == b"1",
-        started_at=_parse_number(started_at) / 1e6,
-        ended_at=_parse_number(ended_at) / 1e6,
-        leader_active=_parse_number(leader_active) / 1e6,
+        started_at=parse_number(started_at) / 1e6,
+        ended_at=parse_number(ended_at) / 1e6,
+        leader_active=parse_number(leader_active) / 1e6,
     )
 
 
@@ -106,7 +105,12 @@ def encode_run_header(command: Command, wipe: Wipe, quick_exit_ms: int) -> bytes
     """
     has_fd_3 = command.record_crash or command.responses is not None or bool(command.watchdog)
     counts = (len(command.argv), len(command.env))
-    return b"%d %d %d %d %d %d" % (*counts, wipe, has_fd_3, quick_exit_ms, command.limits.file)
+    return b"%d %d %d %d %d %d 0" % (*counts, wipe, has_fd_3, quick_exit_ms, command.limits.file)
+
+
+def encode_parent_header(command: Command) -> bytes:
+    """Return the first field of the ``fork`` frame for a prepared parent. It gets no ``ready`` frame."""
+    return b"%d %d %d 1 -1 0 1" % (len(command.argv), len(command.env), Wipe.NOTHING)
 
 
 def ask_largest_file_size(connection: FrameSocket, max_bytes: int) -> int:
@@ -114,10 +118,10 @@ def ask_largest_file_size(connection: FrameSocket, max_bytes: int) -> int:
     connection.send(b"largest", b"%d" % max_bytes)
     response = connection.recv()
     response.close()
-    return _parse_number(response.fields[0]) if response.fields else 0
+    return parse_number(response.fields[0]) if response.fields else 0
 
 
-def _parse_number(field: bytes) -> int:
+def parse_number(field: bytes) -> int:
     """Parse a number from the init. Raises SandboxError unless it is a decimal integer of plausible
     length.
     """
@@ -147,8 +151,11 @@ def can_use_fork_server(
 
 
 @functools.lru_cache
-def encode_rlimits(limits: Limits, has_cgroup: bool) -> tuple[bytes, ...]:  # noqa: FBT001 - cache key
-    """Return ``number soft hard`` for each rlimit, with -1 for none. They apply to each process."""
+def encode_rlimits(limits: Limits, *, has_cgroup: bool, own_processes: int) -> tuple[bytes, ...]:
+    """Return ``number soft hard`` for each rlimit, with -1 for none. They apply to each process.
+
+    ``own_processes`` is the number of Accord's processes in the sandbox.
+    """
     cpu_seconds = math.ceil(limits.cpu * _CPU_BACKSTOP_FACTOR) + 1
     stack_bytes = min(limits.memory, MAX_STACK_BYTES)
     # The kernel caps a uid's in-flight descriptors (SCM_RIGHTS) at the sender's RLIMIT_NOFILE. Ours
@@ -167,7 +174,7 @@ def encode_rlimits(limits: Limits, has_cgroup: bool) -> tuple[bytes, ...]:  # no
         resource.RLIMIT_CORE: (0, 0),
     }
     if not has_cgroup:  # a cgroup does this better: RLIMIT_NPROC also counts other containers
-        processes = limits.processes + _INIT_PROCESSES
+        processes = limits.processes + own_processes
         rlimits[resource.RLIMIT_NPROC] = (processes, processes)
     return tuple(
         b"%d %d %d" % (number, soft, -1 if hard == resource.RLIM_INFINITY else hard)

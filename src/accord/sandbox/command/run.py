@@ -65,14 +65,15 @@ class CommandRun:
         wipe = Wipe.NOTHING
         if command.is_last and not sandbox.disk_meter.is_on_data_disk:
             wipe = Wipe.ALL_BUT_WORK_DIR if reuses_files else Wipe.EVERYTHING
-        is_fork = can_use_fork_server(
+        is_fork = sandbox.is_parent or can_use_fork_server(
             command, sandbox.fork_server_env, allows_packages=sandbox.can_fork_with_packages
         )
+        own_processes = 2 if sandbox.is_parent else 1
         self._request = (
             b"fork" if is_fork else b"run",
             encode_run_header(command, wipe, self._fast_path_wait_ms - 1),
             *argv_and_env,
-            *encode_rlimits(command.limits, has_cgroup),
+            *encode_rlimits(command.limits, has_cgroup=has_cgroup, own_processes=own_processes),
         )
 
         self._enforcer = LimitEnforcer(
@@ -102,16 +103,11 @@ class CommandRun:
         self, stdout: OutputSink, stderr: OutputSink, stop: threading.Event
     ) -> CommandResult:
         """Run the command. Raises InitExited if the connection to the init breaks, or SandboxError."""
-        if self._command.pipes is None:
-            return self._run(stdout, stderr, stop)
-        with self._enforcer.wall_meter.interacting(self._command.pipes):
-            return self._run(stdout, stderr, stop)
-
-    def _run(self, stdout: OutputSink, stderr: OutputSink, stop: threading.Event) -> CommandResult:
         enforcer = self._enforcer
         io = CommandIO(self._command, enforcer.wall_meter.note_blocked_by_host)
         laps = Laps(io, enforcer, self._clock)
         try:
+            enforcer.wall_meter.pair(self._command.pipes)
             if self._command.watchdog:
                 enforcer.watchdog = Watchdog(self._command.watchdog)
                 io.pipes.child_fds.append(os.dup(enforcer.watchdog.fd))
@@ -128,7 +124,7 @@ class CommandRun:
             io.drain_output()
             crash_record = io.pipes.read_record()
             with laps.lock:
-                enforcer.pause_meter.tick()
+                enforcer.pause_meter.finish()
             stdout_truncated, stderr_truncated = io.output.truncated
             return msgspec.structs.replace(
                 enforcer.build_result(done),
@@ -141,6 +137,7 @@ class CommandRun:
         finally:
             with laps.lock:
                 laps.is_over = True
+            enforcer.wall_meter.pair(None)
             enforcer.close()
             io.pipes.close()
 

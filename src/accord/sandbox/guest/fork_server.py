@@ -24,15 +24,16 @@ import posix
 import sys
 import time
 
+from accord.sandbox.guest.fast_exit import CAN_EXIT_FAST, FastExit
 from accord.sandbox.guest.frames import ConnectionBroken
 from accord.sandbox.guest.init import WRITABLE_DIRS, main, serve
 from accord.sandbox.guest.module_cache import REINITIALIZERS, ModuleCache, list_module_names
+from accord.sandbox.guest.prepared_parent import PreparedParent
 from accord.sandbox.guest.privileges import Confinement
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
-    from types import FrameType
     from typing import Any
 
 __all__ = ["ModuleCache", "main", "run_fork_server"]  # main is for sandboxes without a fork server
@@ -40,13 +41,10 @@ __all__ = ["ModuleCache", "main", "run_fork_server"]  # main is for sandboxes wi
 _MAX_FRAME_BYTES = 65600
 _HAS_OTHER_STREAMS = 1
 _MAY_BE_ARCHIVE = 2
-"""The frame size and the two flags above must match native_init.c."""
+_IS_PARENT = 4
+"""The frame size and the three flags above must match native_init.c."""
 _PACKAGES_DIR = "/env"
-_MODULES_TO_FINALIZE = ("sys", "builtins", "__main__")
-_CAN_EXIT_FAST = (3, 10) <= sys.version_info < (3, 16)
-"""``_FastExit`` relies on the order of interpreter shutdown, which was verified for these versions."""
-_RETURN_OPCODE = compile("", "", "exec").co_code[-2]
-"""The instruction with which a module ends."""
+_SCRIPT_WITH_OWN_STREAMS = b"/accord_program.py"
 
 
 class _Char(_ctypes._SimpleCData):  # type: ignore[type-arg]  # not generic before Python 3.9
@@ -60,27 +58,26 @@ def run_fork_server(
     library_fd: int,
     preloaded_bytes: tuple[int, int],
     on_fork: Callable[[], None],
+    on_case: Callable[[], object],
 ) -> bool:
     """Serve until the executor disconnects. Returns only in a fork that is to run main.py: True if that
     may be a zip file or a directory.
 
     ``startup_modules`` stay imported for every program. ``preloaded_bytes`` is the memory of the imported
-    and of the cached modules. Each fork calls ``on_fork`` once it has its arguments and environment.
+    and of the cached modules. Each fork calls ``on_fork`` once it has its arguments and environment. If it
+    is a prepared parent, each of its own forks calls ``on_case``.
     """
     watch_main: Any = None
 
     def prepare_forks() -> bool:
         nonlocal watch_main
-        fast_exit = _FastExit(
-            [name for name in startup_modules if name not in _MODULES_TO_FINALIZE],
-            cache,
-            _ctypes.dlsym(library, "exit_program"),
-        )
+        fast_exit = FastExit(startup_modules, cache, library)
         cache.install()
         has_fork_hooks = _freeze_heap(startup_modules, fast_exit)
         watch_main = fast_exit.watch_main
         _replace_main_module()
         _open_usual_streams()
+        fast_exit.note_streams()
         os.environb.clear()
         return not has_fork_hooks and not _thread._count()
 
@@ -94,7 +91,10 @@ def run_fork_server(
         work_fd = serve(socket_fd, WRITABLE_DIRS, library_fd, Confinement(), prepare_forks, traits)
 
         length = _ctypes.call_function(become_program, (socket_fd, work_fd))
-        may_be_archive = _update_interpreter(words[:length].split(b"\0"))
+        flags = _update_interpreter(words[:length].split(b"\0"))
+        if flags & _IS_PARENT and flags & _MAY_BE_ARCHIVE:
+            os._exit(0)
+        parent = PreparedParent(library, cache, on_case) if flags & _IS_PARENT else None
         on_fork()
     except ConnectionBroken:
         os._exit(1)  # also in a fork that handles a request
@@ -102,11 +102,15 @@ def run_fork_server(
         os.write(2, f"accord: the init has failed: {error!r}\n".encode())
         os._exit(1)
 
-    if _CAN_EXIT_FAST and _PACKAGES_DIR not in sys.path:  # packages may have exit handlers in C
+    if not CAN_EXIT_FAST or _PACKAGES_DIR in sys.path:  # packages may have exit handlers in C
+        watch_main = None
+    if parent:
+        parent.start(watch_main)
+    else:
         sys.settrace(watch_main)
     # This stack frame is never freed, and must not keep ``fast_exit`` alive.
     watch_main = None
-    return may_be_archive
+    return bool(flags & _MAY_BE_ARCHIVE)
 
 
 def _can_add_packages(startup_modules: Collection[str]) -> bool:
@@ -119,7 +123,7 @@ def _can_add_packages(startup_modules: Collection[str]) -> bool:
     return not has_interpreter and names.isdisjoint(("sitecustomize", *startup_modules))
 
 
-def _freeze_heap(startup_modules: Collection[str], fast_exit: _FastExit) -> bool:
+def _freeze_heap(startup_modules: Collection[str], fast_exit: FastExit) -> bool:
     """Hide accord's modules and freeze the heap, so that forks do not copy pages just to collect garbage.
 
     Returns whether a module has registered a hook for the child of ``os.fork``, as ``random`` does.
@@ -137,9 +141,9 @@ def _freeze_heap(startup_modules: Collection[str], fast_exit: _FastExit) -> bool
     return [len(obj) for obj in referrers if isinstance(obj, list)] != [1]
 
 
-def _update_interpreter(words: list[bytes]) -> bool:
+def _update_interpreter(words: list[bytes]) -> int:
     """Apply the program's arguments and environment, as native_init.c has encoded them, to this
-    interpreter. Return whether main.py may be a zip file or a directory.
+    interpreter. Return the flags.
     """
     flags = int(words[0])
     env_start = 2 + int(words[1])
@@ -158,12 +162,12 @@ def _update_interpreter(words: list[bytes]) -> bool:
         if hasattr(sys, "orig_argv"):  # since Python 3.10
             sys.orig_argv[1:] = sys.argv
 
-    if flags & _HAS_OTHER_STREAMS:
+    if flags & _HAS_OTHER_STREAMS and not words[3].endswith(_SCRIPT_WITH_OWN_STREAMS):
         _reopen_std_streams()
     for module in REINITIALIZERS:
         if module in sys.modules:
             REINITIALIZERS[module](sys.modules[module])
-    return bool(flags & _MAY_BE_ARCHIVE)
+    return flags
 
 
 def _replace_main_module() -> None:
@@ -207,69 +211,3 @@ def _reopen_std_streams() -> None:
         stream.mode = mode  # type: ignore[misc]
         setattr(sys, name, stream)
         setattr(sys, f"__{name}__", stream)
-
-
-class _FastExit:
-    """Skips the part of interpreter shutdown that only frees memory, which would copy every page of a
-    fork.
-
-    Python releases its at-fork hooks after all modules are finalized. This object is registered as such a
-    hook (a no-op), so its ``__del__`` runs at that moment.
-    """
-
-    __call__ = int
-
-    def __init__(self, modules: Collection[str], cache: ModuleCache, c_exit: int) -> None:
-        self._cache = cache
-        self._modules = modules
-        self._c_exit = c_exit
-        self._exits_with_zero = False
-        self._has_called_c = False
-        self._main_frame: FrameType | None = None
-
-    def watch_main(self, frame: FrameType, _event: str, _argument: object) -> None:
-        """A trace function that keeps the frame of main.py, and removes itself before its first line."""
-        if frame.f_globals.get("__name__") == "__main__":
-            self._main_frame = frame
-            sys.settrace(None)
-
-    def prepare(self) -> None:
-        """Hide the startup modules from finalization, and check whether the exit code will be 0."""
-        frame, self._main_frame = self._main_frame, None
-        has_returned = frame is not None and _has_returned(frame)
-        self._has_called_c = "_ctypes" in sys.modules
-        for name in self._modules:
-            sys.modules.pop(name, None)
-        self._cache.prepare_exit()
-        self._exits_with_zero = has_returned and _try_flush_streams()
-
-    def __del__(self) -> None:
-        if self._exits_with_zero:
-            gc.callbacks.clear()
-            gc.collect()
-            _ctypes.call_function(self._c_exit, (self._has_called_c,))
-
-
-def _has_returned(main: FrameType) -> bool:
-    """Return whether main.py has ended without an exception. Nothing else reveals that the exit code is 0.
-
-    A debugger can raise an exception at the last instruction. Python then sets ``sys.last_type``,
-    or, for SystemExit and before 3.13, keeps ``__file__``.
-    """
-    return (
-        main.f_code.co_code[main.f_lasti] == _RETURN_OPCODE
-        and not hasattr(sys, "last_type")
-        and "__file__" not in main.f_globals
-    )
-
-
-def _try_flush_streams() -> bool:
-    """Flush stdout and stderr, and return whether that worked. If not, the exit code may be 120."""
-    try:
-        for stream in (sys.stdout, sys.stderr):
-            if type(stream) is not io.TextIOWrapper:
-                return False
-            stream.flush()
-    except (AttributeError, OSError, ValueError):  # Python will hit and report the same error
-        return False
-    return True

@@ -158,14 +158,14 @@ class FrameSocket:
 
 def _parse_fields(payload: bytes) -> list[bytes]:
     fields = []
-    offset = 0
-    while offset < len(payload):
-        if len(payload) - offset < _LENGTH_PREFIX.size:
+    end = 0
+    payload_size = len(payload)
+    while end < payload_size:
+        start = end + _LENGTH_PREFIX.size
+        if start > payload_size:
             raise ConnectionBroken("a field without a length")
-        (size,) = _LENGTH_PREFIX.unpack_from(payload, offset)
-        offset += _LENGTH_PREFIX.size
-        if size > len(payload) - offset:
+        end = start + _LENGTH_PREFIX.unpack_from(payload, end)[0]
+        if end > payload_size:
             raise ConnectionBroken("a field longer than its frame")
-        fields.append(payload[offset : offset + size])
-        offset += size
+        fields.append(payload[start:end])
     return fields

@@ -14,7 +14,8 @@ Requests and responses (see frames.py):
 - ``run`` with two to four descriptors → ``ready`` with the program's pidfd (unless it exits at
   once), then ``done status cpu rss wiped started ended active``. Times are in microseconds; ``active``
   is how long the main thread ran or waited for a CPU. The executor enforces the time limits.
-- ``fork``: like ``run``, but the program may be a fork of the init (see fork_server.py)
+- ``fork``: like ``run``, but the program may be a fork of the init (see fork_server.py), or the parent
+  of its test cases (see prepared_parent.py)
 - ``largest max_bytes`` → ``size bytes`` of the largest file that has at most ``max_bytes``
 - ``list max_entries max_path_bytes`` → ``file``…, ``end``
 - ``save max_files max_bytes`` → ``data``…, ``end | bad``
@@ -131,8 +132,7 @@ def serve(
         elif frame.verb == b"wipe":
             _handle_wipe(connection, wiper, confinement, frame)
         elif frame.verb == b"largest":
-            size = _largest_file_size([*root_fds[:2], *overlay_fds[:1]], int(frame.fields[0]))
-            connection.send(b"size", b"%d" % size)
+            answer_largest(connection, frame, [*root_fds[:2], *overlay_fds[:1]])
         elif handler is not None:
             handler(connection, work_dir, frame)
 
@@ -469,10 +469,12 @@ class _Reaper:
                 return status
 
 
-def _largest_file_size(root_fds: Sequence[int], max_bytes: int) -> int:
+def answer_largest(connection: FrameSocket, frame: SandboxFrame, root_fds: Sequence[int]) -> None:
+    max_bytes = int(frame.fields[0])
     sizes = (size for fd in root_fds for _, size, _ in SafeDirectory(fd).walk(2000))
     # Directories and links have size -1.
-    return max((size for size in sizes if 0 <= size <= max_bytes), default=0)
+    largest = max((size for size in sizes if 0 <= size <= max_bytes), default=0)
+    connection.send(b"size", b"%d" % largest)
 
 
 def _exec_child(

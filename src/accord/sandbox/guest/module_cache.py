@@ -116,6 +116,8 @@ class ModuleCache:
         self._library_path = sys.path[1:]  # without the runtime directory
         self._finders = sys.meta_path[:]
         self._provided: set[str] = set()
+        self.on_miss: Callable[[], None] | None = None
+        """If set, it is called before Python searches for a module."""
         self._attributes: dict[str, tuple[object, str]] = {}
         """Where to bind each submodule that its package does not import, such as ``collections.abc``."""
         for name in self._hidden:
@@ -140,13 +142,19 @@ class ModuleCache:
         def find_and_load(name: str, import_function: object) -> Any:
             if name in self._hidden and self._try_provide(name):
                 return self._modules[name]
+            if self.on_miss:
+                self.on_miss()
             return _find_and_load(name, import_function)
 
-        if self._hidden:
+        if self._hidden or self.on_miss:
             # Tracebacks and warnings skip the frames that have importlib's file name.
             file_name = _find_and_load.__code__.co_filename
             find_and_load.__code__ = find_and_load.__code__.replace(co_filename=file_name)
             _importlib._find_and_load = find_and_load
+
+    def is_loaded(self, name: str) -> bool:
+        """Return whether a module is imported or cached."""
+        return name in self._hidden or name in sys.modules
 
     def _try_provide(self, name: str) -> bool:
         """Put a module and its dependencies into ``sys.modules``, and return True, if an import would."""

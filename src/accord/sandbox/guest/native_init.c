@@ -46,6 +46,10 @@
 #define NANOS 1000000000
 #define CLOSE_RANGE_SYSCALL 436
 #define MAX_INIT_FDS 1024 /* the init has a few dozen descriptors */
+#define MAX_KEPT_FILES 8 /* must match prepared_parent.py */
+#define LANDLOCK_CREATE_RULESET_SYSCALL 444
+#define LANDLOCK_RESTRICT_SELF_SYSCALL 446
+#define LANDLOCK_SCOPE_SIGNAL 2
 
 /* -- frames -------------------------------------------------------------------------------- */
 
@@ -238,7 +242,7 @@ static void start_timing(void)
 /* -- starting a program --------------------------------------------------------------------- */
 
 struct request {
-    int last, has_record, fds[3], record;
+    int last, has_record, is_parent, fds[3], record;
     char **argv, **env, **limits;
     size_t argc;
     unsigned long max_file_bytes;
@@ -252,6 +256,7 @@ static void parse_request_header(struct request *request, char *word, size_t *ar
     request->has_record = strtoul(word, &word, 10) != 0;
     quick_exit_millis = strtoul(word, &word, 10);
     request->max_file_bytes = strtoul(word, &word, 10);
+    request->is_parent = strtoul(word, &word, 10) != 0;
 }
 
 /* Parses the request in ``frame``. The words need no copy to be NUL-terminated: each is followed by
@@ -448,7 +453,7 @@ static pid_t spawn_program(int directory, const struct request *request)
 /* The flags, argc, argv and the environment of this program. Each but the last is followed by a NUL. */
 char program_words[MAX_FRAME_BYTES];
 
-enum { HAS_OTHER_STREAMS = 1, MAY_BE_ARCHIVE = 2 };
+enum { HAS_OTHER_STREAMS = 1, MAY_BE_ARCHIVE = 2, IS_PARENT = 4 };
 
 static int inherited_libraries;
 
@@ -476,19 +481,27 @@ static int may_be_archive(void)
     return length < 0 || memmem(trailer, length, "PK\5\6", 4);
 }
 
-/* Reads the "fork" frame, and applies all of it that an exec would not leave to Python. Returns the length
-   of ``program_words``. In Python, this would copy a hundred more pages of the init. */
-int become_program(int connection, int directory)
+/* Reads the "fork" frame, takes its descriptors and limits, and closes all other descriptors. */
+static struct request take_fork_request(int connection, int directory)
 {
     struct request request = receive_request(connection, peek_frame(connection, "fork"));
-    int first_fd = 3 + request.has_record, flags = 0, error = set_up_program(directory, &request);
-    char *at = program_words;
+    int first_fd = 3 + request.has_record, error = set_up_program(directory, &request);
     if (error)
         _exit(error);
     if (syscall(CLOSE_RANGE_SYSCALL, first_fd, ~0U, 0) != 0) /* before Linux 5.9 */
         for (int fd = first_fd; fd < MAX_INIT_FDS; fd++)
             close(fd);
     prctl(PR_SET_DUMPABLE, 1, 0, 0, 0); /* unlike the init */
+    return request;
+}
+
+/* Applies all of the "fork" frame that an exec would not leave to Python. Returns the length of
+   ``program_words``. In Python, this would copy a hundred more pages of the init. */
+int become_program(int connection, int directory)
+{
+    struct request request = take_fork_request(connection, directory);
+    int flags = request.is_parent ? IS_PARENT : 0;
+    char *at = program_words;
     environ = request.env;
     inherited_libraries = dl_iterate_phdr(read_library_count, NULL);
     if (lseek(0, 0, SEEK_CUR) != 0 || !is_pipe(1) || !is_pipe(2))
@@ -509,6 +522,13 @@ void exit_program(int has_called_c)
         exit(0);
     fflush(NULL);
     _exit(0);
+}
+
+/* Exits with 0, unless the program has loaded a library, whose objects Python must finalize. */
+void exit_unless_extended(void)
+{
+    if (dl_iterate_phdr(read_library_count, NULL) == inherited_libraries)
+        exit_program(0);
 }
 
 /* -- waiting for a program ------------------------------------------------------------------ */
@@ -656,12 +676,33 @@ static int try_clean(const int *roots, int first)
 
 /* -- request handling ----------------------------------------------------------------------- */
 
+/* Whether a directory has a file of at least this size, or anything but a few regular files. */
+static int may_have_large_file(int directory, unsigned long min_bytes)
+{
+    char entries[1024];
+    struct stat file;
+    long received = syscall(SYS_getdents64, directory, entries, sizeof entries);
+    int may_have = received < 0;
+    for (long at = 0; at < received && !may_have; at += *(unsigned short *)(entries + at + 16)) {
+        const char *name = entries + at + 19;
+        if (strcmp(name, ".") && strcmp(name, ".."))
+            may_have = fstatat(directory, name, &file, AT_SYMLINK_NOFOLLOW) != 0 ||
+                       !S_ISREG(file.st_mode) || (unsigned long)file.st_size >= min_bytes;
+    }
+    may_have |= syscall(SYS_getdents64, directory, entries, sizeof entries) != 0;
+    return lseek(directory, 0, SEEK_SET) != 0 || may_have;
+}
+
 /* Whether the executor must see the files to tell if the program hit its disk or file size limit. */
-static int may_show_limit(int work, unsigned long status, unsigned long max_file_bytes)
+static int may_show_limit(const int *roots, unsigned long status, unsigned long max_file_bytes)
 {
     struct statfs disk;
-    return status != 0 || fstatfs(work, &disk) != 0 || disk.f_bfree == 0 ||
-           (disk.f_blocks - disk.f_bfree) * disk.f_bsize > max_file_bytes;
+    if (fstatfs(roots[0], &disk) != 0 || disk.f_bfree == 0 ||
+        (disk.f_blocks - disk.f_bfree) * disk.f_bsize > max_file_bytes)
+        return 1;
+    /* A sparse file can be at the limit without taking any space. */
+    return status != 0 && (!max_file_bytes || may_have_large_file(roots[0], max_file_bytes) ||
+                           may_have_large_file(roots[1], max_file_bytes));
 }
 
 /* Waits for a program to exit and sends the "done" frame. */
@@ -674,7 +715,7 @@ static void wait_and_report(int connection, const int *roots, pid_t pid, const s
     numbers[0] = used.status;
     numbers[1] = used.micros;
     numbers[2] = used.rss;
-    numbers[3] = request->last && !may_show_limit(roots[0], used.status, request->max_file_bytes) &&
+    numbers[3] = request->last && !may_show_limit(roots, used.status, request->max_file_bytes) &&
                  try_clean(roots, request->last - 1);
     numbers[4] = start_micros;
     numbers[5] = used.ended;
@@ -841,8 +882,36 @@ static int restore_snapshot(int connection, int directory, size_t size)
     return 1;
 }
 
-/* Erases earlier tasks' data from the memory that a forked program inherits. */
-static void scrub_memory(void)
+/* The files of a prepared parent's program, which are written anew for each test case. */
+static struct kept_file {
+    const char *name;
+    const unsigned char *data;
+    int size, mode;
+} kept_files[MAX_KEPT_FILES];
+static int kept_count;
+
+/* The name and the data must stay valid. */
+void keep_file(const char *name, const unsigned char *data, int size, int mode)
+{
+    kept_files[kept_count++] = (struct kept_file){name, data, size, mode};
+}
+
+static void write_kept_files(int directory)
+{
+    static int has_run_case; /* the first one has the files that the executor wrote */
+    if (!kept_count || !has_run_case++)
+        return;
+    for (const struct kept_file *kept = kept_files; kept < kept_files + kept_count; kept++) {
+        int file = openat(directory, kept->name, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, kept->mode);
+        if (file < 0 || write_all(file, kept->data, kept->size))
+            _exit(1);
+        close(file);
+    }
+}
+
+/* Erases earlier tasks' data from the memory that a forked program inherits. Its array must lie where the
+   frames of its caller's other calls have been. */
+static __attribute__((noinline)) void scrub_memory(void)
 {
     unsigned char stack[4 * PATH_MAX];
     explicit_bzero(stack, sizeof stack);
@@ -851,13 +920,14 @@ static void scrub_memory(void)
 }
 
 /* Whether the next frame asks for a fork of the interpreter. The child reads the frame itself. */
-static int peek_fork_request(int connection, struct request *request)
+static int peek_fork_request(int connection, int directory, struct request *request)
 {
     size_t none;
     char head[128] = {0}; /* four lengths and the verb, then the numbers */
     if (!peek_frame(connection, "fork") || recv(connection, head, sizeof head - 1, MSG_PEEK) < 16)
         return 0;
     parse_request_header(request, head + 16, &none, &none);
+    write_kept_files(directory);
     scrub_memory();
     start_timing();
     return 1;
@@ -881,7 +951,7 @@ int serve(int connection, int work, int tmp, int shm, int child, int may_fork)
     if (child > 0)
         wait_and_report(connection, roots, child, &fork_request);
     for (;;) {
-        if (peek_fork_request(connection, &fork_request)) {
+        if (peek_fork_request(connection, work, &fork_request)) {
             if (!may_fork || (child = fork()) < 0) /* the interpreter also reports a failure */
                 return NEEDS_FORK;
             if (!child)
@@ -899,4 +969,51 @@ int serve(int connection, int work, int tmp, int shm, int child, int may_fork)
         } else
             return NEEDS_INTERPRETER;
     }
+}
+
+/* -- a prepared parent (see prepared_parent.py) --------------------------------------------- */
+
+static int signal_scope_fd;
+
+/* Moves the environment out of ``frame`` and ``words``, which the next request uses. Returns 0 on failure. */
+static int copy_environment(void)
+{
+    char **copy;
+    size_t count = 0;
+    while (environ[count])
+        count++;
+    if (!(copy = calloc(count + 1, sizeof *copy)))
+        return 0;
+    while (count--)
+        if (!(copy[count] = strdup(environ[count])))
+            return 0;
+    environ = copy;
+    return 1;
+}
+
+/* Enters a new Landlock domain, from which no signal reaches a process outside. Returns 0 on failure. */
+static int confine_signals(void)
+{
+    return syscall(LANDLOCK_RESTRICT_SELF_SYSCALL, signal_scope_fd, 0) == 0;
+}
+
+/* Gives this fork what the init has by being pid 1. Returns 0 on failure. */
+int become_parent(void)
+{
+    const uint64_t ruleset[3] = {0, 0, LANDLOCK_SCOPE_SIGNAL};
+    own_schedstat_fd = mqueue_fd = -1; /* ``take_fork_request`` has closed them */
+    signal_scope_fd = syscall(LANDLOCK_CREATE_RULESET_SYSCALL, ruleset, sizeof ruleset, 0);
+    return confine_signals() && copy_environment() && prctl(PR_SET_DUMPABLE, 0, 0, 0, 0) == 0 &&
+           prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0;
+}
+
+/* Like ``serve``. Returns 1 in a fork that has become a test case, and 0 if the parent must end. */
+int serve_cases(int connection, int work, int tmp, int shm)
+{
+    if (serve(connection, work, tmp, shm, 0, 1) != IS_FORK)
+        return 0;
+    if (!confine_signals())
+        _exit(126); /* its request is unread, so the parent exits too */
+    take_fork_request(connection, work);
+    return 1;
 }

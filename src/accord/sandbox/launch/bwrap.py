@@ -275,6 +275,15 @@ class Spawner:
                 self._bundle_fd = -1
 
 
+class Preparation(msgspec.Struct, frozen=True):
+    """What a prepared parent has done once, and each of its test cases would have done otherwise."""
+
+    cpu_seconds: float = 0.0
+    memory_bytes: int = 0
+    file_bytes: int = 0
+    """The size of the program's files, which the parent writes anew for each test case but the first."""
+
+
 class StartedSandbox(msgspec.Struct, frozen=True, kw_only=True):
     """A sandbox whose init has reported that it is ready."""
 
@@ -305,6 +314,12 @@ class StartedSandbox(msgspec.Struct, frozen=True, kw_only=True):
     """True if the mounted Python packages would not change how the interpreter starts."""
     supervisor_pid: int | None = None
     """The process that performs system calls for programs, if any. Its CPU time counts as theirs."""
+    preparation: Preparation = Preparation()
+    """Zero, unless ``connection`` and ``pid`` are those of a prepared parent."""
+
+    @property
+    def is_parent(self) -> bool:
+        return self.preparation.memory_bytes > 0
 
 
 class BwrapLauncher:

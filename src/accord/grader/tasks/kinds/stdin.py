@@ -33,9 +33,8 @@ from accord.grader.tasks.kinds.base import (
     read_language,
 )
 from accord.grader.tasks.preludes import Prelude, build_prelude
+from accord.sandbox.guest.prelude import RUN_SOLUTION
 
-_RUN_SOLUTION = 'exec(compile(open("solution.py", "rb").read(), "solution.py", "exec"))\n'
-"""The end of a prelude. The sample stays a file of its own, so it may import from ``__future__``."""
 _MAX_SAMPLED_WORDS = 200
 _MIN_CHANGED_WORDS = 2
 _MIN_CHANGED_SHARE = 0.25
@@ -122,7 +121,7 @@ class StdinTests(Tests, frozen=True, kw_only=True):
         preset = PRESETS[language.partition("@")[0]]
         if preset.name != "python":
             return {preset.file: code}
-        return {"solution.py": code, preset.file: self.write_prelude(code) + _RUN_SOLUTION}
+        return {"solution.py": code, preset.file: f"{self.write_prelude(code)}{RUN_SOLUTION}\n"}
 
     def choose_compile_step(self, language: str) -> Fields:
         if self.cpp_standard and language.partition("@")[0] == "cpp":

@@ -28,6 +28,9 @@ _FLUSH_SIGNAL = 63
 _SIGKILL = 9
 _SIGXCPU = 24
 
+_record_pipe: list[Any] = []
+"""The pid of the process that may write a record, and the status of its pipe."""
+
 
 def _install_hooks() -> None:
     first, _, rest = os.environ.get("PYTHONPATH", "").partition(":")
@@ -40,28 +43,19 @@ def _install_hooks() -> None:
     else:
         del os.environ["PYTHONPATH"]
 
-    try:
-        pipe_stat = os.fstat(_INHERITED_RECORD_FD)
-        if not stat.S_ISFIFO(pipe_stat.st_mode):  # a wrapper script uses descriptor 3 itself
-            return
-        try:
-            record_fd = os.dup2(_INHERITED_RECORD_FD, _HIDDEN_RECORD_FD, False)
-        finally:
-            os.close(_INHERITED_RECORD_FD)
-    except OSError:  # descriptor 3 is closed, or RLIMIT_NOFILE is too low
+    if not _take_record_pipe():
         return
-
     original_path = sys.path[:]
-    pid = os.getpid()
 
     def excepthook(exc_type: type, value: Any, traceback: Any) -> None:
         program_path = sys.path[:]
         report = _print_exception
         try:
             # Skip the record in a forked child, or if the program has reused the descriptor.
-            can_report = os.getpid() == pid and os.path.samestat(os.fstat(record_fd), pipe_stat)
+            pid, pipe_stat = _record_pipe
+            is_same_pipe = os.path.samestat(os.fstat(_HIDDEN_RECORD_FD), pipe_stat)
             # KeyboardInterrupt and the like are not errors of the program, and get no record.
-            if can_report and issubclass(exc_type, Exception):
+            if os.getpid() == pid and is_same_pipe and issubclass(exc_type, Exception):
                 sys.path[:] = [_RUNTIME_DIR, *original_path]  # so the program cannot shadow modules
                 import accord_exception  # type: ignore[import-not-found]  # beside this file
 
@@ -69,11 +63,27 @@ def _install_hooks() -> None:
         except BaseException:  # noqa: BLE001 - the program's exception must still be printed
             report = _print_exception
         sys.path[:] = program_path
-        report(record_fd, original_path, exc_type, value, traceback)
+        report(_HIDDEN_RECORD_FD, original_path, exc_type, value, traceback)
 
     sys.excepthook = excepthook
     _signal.signal(_FLUSH_SIGNAL, _flush_and_die)
     _signal.signal(_SIGXCPU, _flush_and_die)
+
+
+def _take_record_pipe() -> bool:
+    """Hide the pipe for this process's record. Return False if there is none."""
+    try:
+        pipe_stat = os.fstat(_INHERITED_RECORD_FD)
+        if not stat.S_ISFIFO(pipe_stat.st_mode):  # a wrapper script uses descriptor 3 itself
+            return False
+        try:
+            os.dup2(_INHERITED_RECORD_FD, _HIDDEN_RECORD_FD, False)
+        finally:
+            os.close(_INHERITED_RECORD_FD)
+    except OSError:  # descriptor 3 is closed, or RLIMIT_NOFILE is too low
+        return False
+    _record_pipe[:] = os.getpid(), pipe_stat
+    return True
 
 
 def _flush_and_die(signum: int, _frame: Any) -> None:
@@ -133,7 +143,13 @@ def _run_as_init(path: str) -> None:
     cache = module.ModuleCache(os.environ["ACCORD_CACHED"].split(), startup_modules)
     preloaded_bytes = imported_bytes, max(0, _read_private_bytes() - before)
     if module.run_fork_server(
-        startup_modules, cache, socket_fd, library_fd, preloaded_bytes, _set_up_fork
+        startup_modules,
+        cache,
+        socket_fd,
+        library_fd,
+        preloaded_bytes,
+        _set_up_fork,
+        _take_record_pipe,
     ):
         raise ImportError
 
