@@ -205,9 +205,14 @@ def _run_function_test(
     if mode.mode != "plain":
         step = function_tests.program_step(spec, runtime_dir)
         tester = function_tests.tester_spec(spec, runtime_dir, mode)
-        return checker.run_function_test(
-            spec, tester, files, lambda pipes: execute(step, pipes=pipes)
-        )
+
+        def launch(pipes: Pipes) -> StepOutcome:
+            return execute(step, pipes=pipes)
+
+        holder = run.context.tester
+        if holder and not files and (interaction := holder.interact(run, spec, tester, launch)):
+            return checker.grade_function_test(interaction)
+        return checker.run_function_test(spec, tester, files, launch)
 
     for path, content in function_tests.list_unisolated_files(spec).items():
         runner.sandbox.write(path, run.read(content))

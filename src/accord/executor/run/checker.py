@@ -37,6 +37,8 @@ def run_checker(run: Run, request: CheckerRequest, *, keep_prepared: bool) -> Ch
 
     With ``keep_prepared``, it is prepared only once for all test cases of the replica.
     """
+    if run.context.tester:  # it has the same slot
+        run.context.tester.stop(run)
     spec = request.spec
     slot = run.slot + FIRST_CHECKER_SLOT
     if not request.shares_toolchain:

@@ -195,7 +195,12 @@ class CheckerRunner:
             )
 
         # The tester's report says who has failed, so the order of the exits does not matter.
-        interaction = run_interaction(run_program, run_tester, grace_seconds=0)
+        return self.grade_function_test(run_interaction(run_program, run_tester, grace_seconds=0))
+
+    def grade_function_test(
+        self, interaction: checker_protocols.InteractionResult
+    ) -> tuple[StepResult, CheckResult]:
+        """Return the program's step result and the check result. Raises the same errors as ``check``."""
         try:
             return interaction.step, function_tests.grade_function_test(interaction)
         except Invalid as error:

@@ -29,8 +29,9 @@ from accord.ports.clock import Clock
 from accord.ports.reports import AssignedReplica
 from accord.ports.sandbox import ImageRoot, MemoryBudget, Sandbox, SandboxProvider
 
-if TYPE_CHECKING:  # slow to import, and only autograders need it
-    from accord.sandbox.container.runtime import Runtime
+if TYPE_CHECKING:
+    from accord.executor.run.resident_tester import TesterHolder
+    from accord.sandbox.container.runtime import Runtime  # slow to import, and rarely needed
 
 NO_CASE_CUTOFF = sys.maxsize
 
@@ -61,7 +62,8 @@ class RunContext(msgspec.Struct, frozen=True, kw_only=True):
     sends while the task runs.
     """
     containers: ContainerSource | None = None
-    """None for a run without a server."""
+    tester: TesterHolder | None = None
+    """Both are None for a run without a server."""
 
 
 class StopReason(enum.Enum):

@@ -28,7 +28,7 @@ ALL_MODULES = USUAL_MODULES + _RARER_MODULES
 Each cached module slows every fork a little, but each selection needs its own sandbox. So there are two.
 """
 TESTER_PRELOAD = Preload(
-    imported=("accord_tester",), cached=USUAL_MODULES
+    imported=("accord_tester", "accord_isolation.resident"), cached=USUAL_MODULES
 )
 _MAX_SAVED_BYTES = 8 * MIB
 """An upper bound on how much preloading lowers the reported memory of one process."""

@@ -3,8 +3,8 @@
 A slot's worker is started when it is needed, and exits after a while without work. If it dies or hangs,
 the replica that it worked on fails, and the next work gets a new worker.
 
-A slot with an idle warm worker counts as free, and stops that program as soon as anything else needs the
-slot or its memory, or must not run beside it.
+A warm worker or a resident tester stays alive between tasks, as an *idle program*. A slot with one counts as
+free, and stops that program as soon as anything else needs the slot or its memory, or must not run beside it.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from accord.executor.job_table import JobTable
 from accord.executor.run.cases import ChunkReport
 from accord.executor.run.context import CaseChunk, StopReason
 from accord.executor.run.failures import internal_failure
+from accord.executor.run.resident_tester import tester_key
 from accord.executor.run.warm_worker import warm_key
 from accord.executor.spool import Spool, SpoolEntry
 from accord.executor.workers.handle import WorkerHandle
@@ -47,9 +48,9 @@ WORKER_IDLE_TTL_SECONDS = IDLE_TTL_SECONDS
 """How long an idle worker process is kept. An idle worker is worth its memory only while it keeps
 sandboxes for reuse.
 """
-WARM_WORKER_IDLE_TTL_SECONDS = 30
-_WARM_WORKER_CHECK_SECONDS = 1
-"""The interval at which an idle slot checks whether its warm worker must stop.
+IDLE_PROGRAM_TTL_SECONDS = 30
+_IDLE_PROGRAM_CHECK_SECONDS = 1
+"""The interval at which an idle slot checks whether its idle program must stop.
 
 It must if it keeps hidden test cases from starting, or holds memory that a running task has
 reserved.
@@ -84,13 +85,13 @@ class Slot:
         self._jobs = parts.jobs
         self._worker: WorkerHandle | None = None
         self._gate_pass = GatePass()
-        self._warm_job: Job | None = None
-        """The last job of the warm worker, while that is alive. The slot keeps that job's permission to
+        self._idle_job: Job | None = None
+        """The last job, while an idle program is alive. The slot keeps that job's permission to
         run, so that conflicting hidden test cases keep waiting.
         """
-        self._warm_key: object = None
+        self._idle_key: object = None
         self._held = ExitStack()
-        """Holds the packages and images that the current work or the warm worker uses, so that they
+        """Holds the packages and images that the current work or the idle program uses, so that they
         stay cached.
         """
 
@@ -98,7 +99,7 @@ class Slot:
         """Work until the job table is closed or the slot's sandbox cannot be cleaned up."""
         reusable = True
         while reusable and not self._jobs.closed:
-            activity = self._take_while_warm() or self._jobs.take(
+            activity = self._take_beside_idle_program() or self._jobs.take(
                 WORKER_IDLE_TTL_SECONDS if self._worker else None
             )
             if activity is None:
@@ -109,34 +110,34 @@ class Slot:
                 )
         if self._jobs.usable_slot_count == 0:
             self._parts.on_no_slots()
-        self._stop_warm_worker()
+        self._stop_idle_program()
         self._close_worker()
 
-    def _take_while_warm(self) -> SlotActivity | None:
-        """Wait for work while there is a warm worker, and stop that worker unless it can do the work."""
-        if self._warm_job is None:
+    def _take_beside_idle_program(self) -> SlotActivity | None:
+        """Wait for work while there is an idle program, and stop that unless it may stay for the work."""
+        if self._idle_job is None:
             return None
         activity = None
         gate = self._parts.gate
-        for _ in range(WARM_WORKER_IDLE_TTL_SECONDS // _WARM_WORKER_CHECK_SECONDS):
-            activity = self._jobs.take(_WARM_WORKER_CHECK_SECONDS)
+        for _ in range(IDLE_PROGRAM_TTL_SECONDS // _IDLE_PROGRAM_CHECK_SECONDS):
+            activity = self._jobs.take(_IDLE_PROGRAM_CHECK_SECONDS)
             if gate.is_in_the_way(self._gate_pass):
                 break
             if activity is not None:
-                if warm_key(activity.job.required_assignment.task) == self._warm_key:
+                if _sharing_key(activity.job) == self._idle_key:
                     return activity
                 break
-            if self._jobs.closed or not self._jobs.has_room_for(self._warm_job):
+            if self._jobs.closed or not self._jobs.has_room_for(self._idle_job):
                 break
-        self._stop_warm_worker()
+        self._stop_idle_program()
         return activity
 
-    def _stop_warm_worker(self) -> None:
-        if self._warm_job is None:
+    def _stop_idle_program(self) -> None:
+        if self._idle_job is None:
             return
-        if self._worker is not None and not self._worker.stop_warm_worker():
+        if self._worker is not None and not self._worker.stop_idle_programs():
             self._close_worker(kill=True)
-        self._warm_job = None
+        self._idle_job = None
         self._held.close()
         self._parts.gate.leave(self._gate_pass)
 
@@ -144,14 +145,14 @@ class Slot:
         """Run a job and record its outcome. Return whether the slot can be reused."""
         job = activity.job
         confidential = starts_confidential(job.required_assignment.task)
-        if self._warm_job is None and not self._enter_gate(activity, confidential=confidential):
+        if self._idle_job is None and not self._enter_gate(activity, confidential=confidential):
             is_cancelled = activity.stop_reason is StopReason.CANCELLED
             self._jobs.finish(activity, job.ended_unstarted(killed=is_cancelled))
             return True
 
         done = self._run_work(activity)
         self._jobs.dismiss_borrowers(job)
-        if self._warm_job is None:
+        if self._idle_job is None:
             self._parts.gate.leave(self._gate_pass)
 
         if isinstance(done, Failure):
@@ -195,7 +196,12 @@ class Slot:
     def _borrow(self, borrower: SlotActivity) -> bool:
         """Borrow a chunk of test cases, run it and return it. Return whether the slot can be reused."""
         found = self._jobs.find_lender(borrower.job)
+        has_permission = self._idle_job is not None
         reusable = self._run_chunk(borrower, *found) if found else True
+        if not has_permission:  # that of the lender ends with its job
+            self._stop_idle_program()
+        elif self._idle_job is None:
+            self._parts.gate.leave(self._gate_pass)
         self._jobs.finish_borrower(borrower, reusable=reusable)
         return reusable
 
@@ -227,11 +233,11 @@ class Slot:
     ) -> WorkDone | Failure:
         """Have the worker run an activity. Return a Failure if it cannot start or dies."""
         done = self._start_and_serve(activity, chunk)
-        if isinstance(done, WorkDone) and done.has_warm_worker:
-            self._warm_job = activity.job
-            self._warm_key = warm_key(activity.job.required_assignment.task)
+        if isinstance(done, WorkDone) and done.has_idle_program:
+            self._idle_job = activity.job
+            self._idle_key = _sharing_key(activity.job)
         else:
-            self._warm_job = None
+            self._idle_job = None
             self._held.close()
         return done
 
@@ -258,7 +264,10 @@ class Slot:
             self._close_worker(kill=True)
             return internal_failure("The executor's worker process for the slot died or hung.")
         finally:
-            calls.close(self._held)
+            with ExitStack() as task_only:
+                # The job that has started a tester holds its toolchain already.
+                is_held = self._idle_job is not None and not task.spec.warm_worker
+                calls.close(task_only if is_held else self._held)
 
     def _send_work(self, job: Job, chunk: CaseChunk | None) -> WorkerHandle:
         work = Work(
@@ -317,6 +326,12 @@ class Slot:
     def _log_failure(self, message: str, activity: SlotActivity, error: Exception) -> None:
         fields = {"task": activity.job.task_id, "slot": self._number, "reason": repr(error)}
         _log.error(message, extra={"action": "worker_failed", **fields})
+
+
+def _sharing_key(job: Job) -> object:
+    """Return what jobs must have in common for an idle program to stay."""
+    task = job.required_assignment.task
+    return warm_key(task) or tester_key(task)
 
 
 def _start_work(worker: WorkerHandle, work: Work) -> WorkerHandle:

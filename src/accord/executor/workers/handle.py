@@ -17,7 +17,7 @@ from accord.executor.workers.messages import (
     GiveBack,
     Interrupt,
     Loan,
-    StopWarmWorker,
+    StopIdlePrograms,
     WorkerSockets,
 )
 
@@ -88,10 +88,10 @@ class WorkerHandle:
             self._deadline.cancel()
             self._deadline = None
 
-    def stop_warm_worker(self) -> bool:
+    def stop_idle_programs(self) -> bool:
         """Kill the program that the last work left alive. Return False if that cannot be confirmed."""
         with suppress(EOFError, OSError):
-            self.work.send(StopWarmWorker())
+            self.work.send(StopIdlePrograms())
             self._start_deadline()
             is_stopped = bool(self.receive().value)
             self.end_work()

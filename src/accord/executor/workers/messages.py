@@ -59,8 +59,8 @@ class Work(NamedTuple):
     memory_budget: MemoryBudget | None = None
 
 
-class StopWarmWorker(NamedTuple):
-    """Asks the worker to kill the program that it keeps alive between work items.
+class StopIdlePrograms(NamedTuple):
+    """Asks the worker to kill the warm worker or the resident tester that it keeps alive between work items.
 
     The response is a ``SharedCallReply`` with False if the sandbox could not be cleaned up.
     """
@@ -122,8 +122,8 @@ class WorkDone(NamedTuple):
     """False if a sandbox could not be cleaned up."""
     used_items: tuple[str, ...]
     """The cache items that the worker read."""
-    has_warm_worker: bool = False
-    """True if the task's program is still alive."""
+    has_idle_program: bool = False
+    """True if a warm worker or a resident tester is still alive."""
 
 
 class Borrow(NamedTuple):

@@ -10,6 +10,7 @@ affects the test only through the data in its replies.
   gives the test its entry points.
 - ``tester`` runs a test and reports, with ``script`` to explain a failure and ``watch`` to notice what
   cannot cross the boundary. In a test without isolation, ``endings`` tells who has exited or skipped.
+- ``resident`` runs several isolated tests in one process, if ``allowlist`` shows that to be safe.
 - ``collection`` finds the test functions and classes in the ``outline`` of a test, and ``suite`` runs them.
   ``parts`` runs one of them alone, for partial credit.
 

@@ -99,6 +99,12 @@ class MessagePipes:
             raise EOFError
         return message
 
+    def close(self) -> bool:
+        """Wait until the other side has closed its pipe too. Return False at once if it sends more."""
+        self._writer.close()
+        with self._reader:
+            return not self._reader.read(1)
+
 
 class _Shared:
     """A container of which both sides have a copy, with the items that it had when it was last sent."""

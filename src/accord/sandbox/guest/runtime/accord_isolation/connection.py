@@ -35,6 +35,7 @@ _BUILTIN_ERRORS = {
 }
 _PASSIVE_MEMBERS = frozenset(("__init__", "__repr__", "__str__"))
 """A record whose class has no other members cannot influence how the test checks it."""
+_BASIC_MODULES = ("builtins.", "collections.")
 _MAX_ERROR_ANCESTORS = 50
 _MAX_INTERNED_CHARS = 100
 _TEXT_FIELD = "__program_text__"
@@ -113,6 +114,22 @@ class ProgramConnection(Codec):
         """Whether the last call has returned ``last_result``, as opposed to raising an exception."""
         self.has_answered = False
         """Whether the test has got anything but handles from the program, since importing it."""
+        self._is_importing = False
+        self._has_returned_object = False
+        """Whether the test has got a handle other than by importing a name."""
+
+    @property
+    def has_got_only_data(self) -> bool:
+        """True if every reply was valid, and had only entry points, builtin errors and basic data."""
+        own_errors = {
+            c.__name__ for c in self._error_classes.values() if c.__module__ == FOREIGN_MODULE
+        }
+        return (
+            self.failure is None
+            and not self._has_returned_object
+            and all(str(tag).startswith(_BASIC_MODULES) for tag in self._types_by_tag)
+            and own_errors <= {"BaseException"}  # every error has a stand-in for that as a base
+        )
 
     def refuse(self, message: str) -> NoReturn:
         """Fail the test as unsupported, because it needs something that cannot work across sandboxes."""
@@ -176,7 +193,7 @@ class ProgramConnection(Codec):
                 self.transfer_seconds += process_time() - start
             self.is_ready = self.failure is None
 
-        self.has_answered |= operation not in ("import", "fetch") and not is_handle(value)
+        self.has_answered |= not self._is_importing and not is_handle(value)
         for stream, text in ((sys.stdout, stdout), (sys.stderr, stderr)):
             if text:
                 stream.write(text)
@@ -193,6 +210,7 @@ class ProgramConnection(Codec):
 
     def _exchange(self, operation: str, arguments: Sequence[Any]) -> tuple[str, Any, str, str]:
         """Send a request, and return the status, value, stdout and stderr of its validated reply."""
+        self._is_importing = operation in ("import", "fetch")
         numbers, self.dropped_handles = self.dropped_handles, []
         # A reply may have given the test a new handle with the same number, which must stay valid.
         dropped = tuple(number for number in numbers if number not in self._handles)
@@ -286,6 +304,7 @@ class ProgramConnection(Codec):
                 self._error_classes[number] = self._create_error_class(*description)
             return self._error_classes[number]
 
+        self._has_returned_object |= not self._is_importing
         class_description, own_description = description
         own_class = None if own_description is None else self._find_class(own_description)
         info = self._find_class(class_description)

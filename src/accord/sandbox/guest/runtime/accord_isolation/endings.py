@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import _ast
 
+from .outline import list_nodes
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from types import CodeType
@@ -43,22 +45,12 @@ def is_skip_at(source: bytes, code: CodeType, offset: int, line: int) -> bool:
 
 def _list_invoked_names(source: bytes, code: CodeType, offset: int, line: int) -> list[str]:
     """Return the possible dotted names of whatever an instruction calls or raises."""
-    nodes = _list_nodes(source)
+    nodes = list_nodes(compile(source, "<source>", "exec", _ast.PyCF_ONLY_AST, dont_inherit=True))
     names = []
     for node in _find_invocations(nodes, code, offset, line):
         target = node.exc if isinstance(node, _ast.Raise) else node
         names += _resolve_name(target.func if isinstance(target, _ast.Call) else target, nodes)
     return names
-
-
-def _list_nodes(source: bytes) -> list[Any]:
-    """Return all nodes of a syntax tree. This avoids ``ast.walk``, because the program may have an ast.py."""
-    nodes: list[Any] = [compile(source, "<source>", "exec", _ast.PyCF_ONLY_AST, dont_inherit=True)]
-    for node in nodes:  # the list grows meanwhile
-        for value in vars(node).values():
-            children = value if isinstance(value, list) else [value]
-            nodes.extend(child for child in children if isinstance(child, _ast.AST))
-    return nodes
 
 
 def _find_invocations(nodes: list[Any], code: CodeType, offset: int, line: int) -> list[Any]:

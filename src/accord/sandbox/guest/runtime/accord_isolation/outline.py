@@ -94,6 +94,18 @@ def list_definitions(scope: Any) -> list[Any]:
     return [node for node in statements if isinstance(node, _DEFINITIONS)]
 
 
+def list_nodes(root: Any) -> list[Any]:
+    """Return all nodes of a tree, as ``ast.walk`` does. That is slow to import, or may be the program's."""
+    nodes = [root]
+    for node in nodes:  # the list grows meanwhile
+        for value in vars(node).values():
+            if type(value) is list:
+                nodes += [child for child in value if isinstance(child, _ast.AST)]
+            elif isinstance(value, _ast.AST):
+                nodes.append(value)
+    return nodes
+
+
 def list_own_nodes(function: Any) -> list[Any]:
     """Return the nodes of a function's body, without the contents of definitions in it."""
     nodes = list(function.body)

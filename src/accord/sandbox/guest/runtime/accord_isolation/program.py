@@ -41,6 +41,10 @@ class _RecordedOutput(io.FileIO):
         self._chunks: list[bytes] = []
         self.text_stream = io.TextIOWrapper(self, "utf-8", "backslashreplace", line_buffering=True)
 
+    def seekable(self) -> bool:
+        """Return False, as for the pipe that the descriptor will be."""
+        return False
+
     def write(self, data: Any) -> int:
         size = super().write(data)
         self._chunks.append(bytes(data[:size]))
@@ -49,6 +53,10 @@ class _RecordedOutput(io.FileIO):
     def take_text(self) -> str:
         chunks, self._chunks = self._chunks, []
         return b"".join(chunks).decode("utf-8", "replace")
+
+
+_OUTPUTS = _RecordedOutput(1), _RecordedOutput(2)
+"""A fork server creates these once for all programs."""
 
 
 class _TestMember:
@@ -141,8 +149,7 @@ class _Server:
         self._loader = Loader(self._work_dir)
         self._codec = ProgramCodec(self._work_dir)
 
-        self._stdout = _RecordedOutput(1)
-        self._stderr = _RecordedOutput(2)
+        self._stdout, self._stderr = _OUTPUTS
         for name, output in (("stdout", self._stdout), ("stderr", self._stderr)):
             setattr(sys, name, output.text_stream)
             setattr(sys, f"__{name}__", output.text_stream)

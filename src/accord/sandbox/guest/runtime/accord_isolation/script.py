@@ -12,6 +12,7 @@ import sys
 from .collection import Collector
 from .connection import ProgramEnded
 from .loader import flush_streams
+from .outline import list_nodes
 from .suite import SUITE_HOOK, Suite, SuiteFailure
 
 TYPE_CHECKING = False
@@ -89,6 +90,13 @@ class Script:
         self.code = compile(tree, TEST_FILE_NAME, "exec", dont_inherit=True, optimize=0)
         self.mentioned_names = list_mentioned_names(self.code)
 
+    def copy_for(self, connection: ProgramConnection) -> Script:
+        """Return a script for one run. This one must never run, so that each copy starts the same."""
+        script: Script = _copy_state(self)
+        script._suite = _copy_state(self._suite)
+        script._connection = connection
+        return script
+
     def _build_suite(self, part: str | None) -> Suite:
         if part:
             from .parts import PartSuite  # other tests need not wait for this import
@@ -105,7 +113,7 @@ class Script:
     @functools.cached_property
     def undefined_names(self) -> set[str]:
         """The global names that the test uses without defining them, including builtins."""
-        source = self.source.decode("utf-8-sig", "replace")
+        source = self.source.decode("utf-8", "replace").lstrip("\ufeff")
         scopes = [symtable.symtable(source, TEST_FILE_NAME, "exec")]
         used: set[str] = set()
         defined: set[str] = set()
@@ -255,6 +263,14 @@ class Script:
         return _shorten(b" ".join(lines)[assertion.col_offset :].decode("utf-8", "replace"))
 
 
+def _copy_state(original: Any) -> Any:
+    """Return a copy of an object, with its own lists, sets and dictionaries."""
+    copy = object.__new__(type(original))
+    for name, value in vars(original).items():
+        setattr(copy, name, value.copy() if type(value) in (list, set, dict) else value)
+    return copy
+
+
 def list_mentioned_names(code: CodeType) -> set[str]:
     """Return the names of all globals, attributes and modules in some code and in its functions."""
     names = set(code.co_names)
@@ -282,10 +298,8 @@ def _find_last_test_frame(traceback: TracebackType | None) -> TracebackType | No
 
 def _describe_variables(assertion: Any, place: TracebackType) -> str:
     """Return ``, where a = 1`` for the variables in an assertion."""
-    import ast
-
     values = place.tb_frame.f_locals
-    names = [node.id for node in ast.walk(assertion.test) if isinstance(node, ast.Name)]
+    names = [node.id for node in list_nodes(assertion.test) if isinstance(node, _ast.Name)]
     parts = [
         f"{name} = {_show(values[name])}"
         for name in dict.fromkeys(names)

@@ -3,6 +3,8 @@
 The first argument is a JSON object with the fields of ``Options``; the others are the test's own. The report
 is ``REPORT_START`` and a JSON object, which ``core.grading.function_tests`` reads. An isolated test reports
 on standard error, and one without isolation on standard output.
+
+With ``--resident`` as the only argument, the tests come from a socket instead (see resident.py).
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
     Report = dict[str, Any]
 
 REPORT_START = b"\0report\0"
+_RESIDENT_OPTION = "--resident"
 _HELPERS_PATH = "accord_helpers.py"
 _PREPARE_NAME = "__before_program__"
 """Without isolation, a test that contains this string runs once more with it as ``__name__``, before the
@@ -80,20 +83,22 @@ class Options:
         )
 
 
-class _IsolatedRun:
+class IsolatedRun:
     """Runs the test against a program in another sandbox."""
 
     def __init__(self, options: Options) -> None:
         self._options = options
         self._work_dir = WorkDir()
+        self._pipes = MessagePipes()
         self.connection = ProgramConnection(
-            MessagePipes(), self._work_dir, options.interface, write_back=options.write_back
+            self._pipes, self._work_dir, options.interface, write_back=options.write_back
         )
 
         self.report_fd = os.dup(2)
         output_fd = os.open(OUTPUT_PATH, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
         os.dup2(output_fd, 1)
         os.dup2(output_fd, 2)
+        os.close(output_fd)
 
         self._module = type(sys)("__main__")
         self._helpers: dict[str, Any] = {}
@@ -108,7 +113,10 @@ class _IsolatedRun:
         """The names that the test got from the program, if it uses them without an import."""
 
     def run(self, script: Script) -> Report:
-        self.connection.on_unsupported = lambda: _exit_with(self._finish(script), self.report_fd)
+        def end_at_once() -> None:
+            exit_with(encode_report(self._finish(script)), self.report_fd)
+
+        self.connection.on_unsupported = end_at_once
         try:
             self._prepare(script)
             script.run(self._module, self._options.entry_points)
@@ -122,6 +130,17 @@ class _IsolatedRun:
         if report["status"] == "passed" and (script.is_skipped or unused):
             report["status"] = "skipped"
         return report
+
+    def close(self) -> bool:
+        """Undo what a finished test has set up. Return whether the program has then exited in silence."""
+        self.connection.on_unsupported = lambda: None
+        watch_test(None)
+        os.close(self.report_fd)
+        if self._importer in sys.meta_path:
+            sys.meta_path.remove(self._importer)
+        for name in self._importer.imported_modules:
+            sys.modules.pop(name, None)
+        return self._pipes.close()
 
     def _finish(self, script: Script, error: BaseException | None = None) -> Report:
         """Let the program exit, and return the report. ``error`` is what has ended the test."""
@@ -159,7 +178,7 @@ class _IsolatedRun:
             # the test to read.
             os.unlink(options.path)
 
-        watch_test(self.connection, self._is_test_file)
+        watch_test(self.connection)
         sys.meta_path.insert(0, self._importer)
 
         if os.path.exists(_HELPERS_PATH):
@@ -180,9 +199,6 @@ class _IsolatedRun:
         wanted = () if options.entry_points else script.undefined_names
         self._taken_names = self._importer.take_names(exports, wanted)
         names.update(self._taken_names)
-
-    def _is_test_file(self, path: str) -> bool:
-        return path == TEST_FILE_NAME or self._work_dir.has_file(path)
 
     def _find_unused_program(self) -> Unsupported | None:
         """Return a failure if the test has passed without the program, for example with the builtin sum."""
@@ -389,16 +405,24 @@ def _build_report(
         return {"status": "failed", "message": f"The test raised {type(error).__name__}."}
 
 
-def _run_test(run: _IsolatedRun | _PlainRun, options: Options) -> Report:
+def compile_test(source: bytes, options: Options, connection: ProgramConnection | None) -> Script:
+    """Raises like ``Script``."""
+    return Script(
+        source,
+        connection,
+        options.modules,
+        options.entry_points,
+        has_files=options.has_files,
+        part=options.part,
+    )
+
+
+def run_test(
+    run: IsolatedRun | _PlainRun, options: Options, script: Script | None = None
+) -> Report:
+    """Run the test and return its report. Without ``script``, it is compiled from its file first."""
     try:
-        script = Script(
-            read_file(options.path),
-            run.connection,
-            options.modules,
-            options.entry_points,
-            has_files=options.has_files,
-            part=options.part,
-        )
+        script = script or compile_test(read_file(options.path), options, run.connection)
     except InvalidTest as error:
         return {"status": "invalid", "message": str(error)}
     except (OSError, SyntaxError, ValueError, RecursionError) as error:
@@ -410,19 +434,28 @@ def _run_test(run: _IsolatedRun | _PlainRun, options: Options) -> Report:
         return {"status": "failed", "message": f"The test ended with {describe_error(error)}."}
 
 
-def _exit_with(report: Report, report_fd: int) -> NoReturn:
+def encode_report(report: Report) -> bytes:
     flush_streams()
     report["message"] = report.get("message", "")[:_MAX_TEXT_CHARS]
     text = JSONEncoder(ensure_ascii=False).encode(report)
-    write(report_fd, REPORT_START + text.encode("utf-8", "replace"))
-    _exit(report.get("exit_code", 0))
+    return REPORT_START + text.encode("utf-8", "replace")
+
+
+def exit_with(report: bytes, report_fd: int, exit_code: int = 0) -> NoReturn:
+    write(report_fd, report)
+    _exit(exit_code)
 
 
 def main() -> NoReturn:
     """Run the test and report. The exit code is 1 without a report, or if the program crashed here."""
     try:
+        if sys.argv[1] == _RESIDENT_OPTION:
+            from .resident import serve  # the program's sandbox has no use for it
+
+            serve()
         options = Options()
-        run = _PlainRun(options) if options.mode == "plain" else _IsolatedRun(options)
-        _exit_with(_run_test(run, options), run.report_fd)
+        run = _PlainRun(options) if options.mode == "plain" else IsolatedRun(options)
+        report = run_test(run, options)
+        exit_with(encode_report(report), run.report_fd, report.get("exit_code", 0))
     finally:
         _exit(1)  # in a fork of the init, Python would go on to run main.py

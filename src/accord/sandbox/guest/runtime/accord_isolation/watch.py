@@ -16,6 +16,9 @@ import os
 import sys
 from importlib.machinery import PathFinder
 
+from .loader import WorkDir
+from .script import TEST_FILE_NAME
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -65,6 +68,9 @@ _SKIPPING_FUNCTIONS = {
     "unittest.case": ("SkipTest.__new__", "_ShouldStop.__new__", "skip"),
     "_pytest.outcomes": ("OutcomeException.__new__", "Exit.__new__"),
 }
+
+_watched: list[Any] = []
+"""Its one item is the current test's connection, or None between the tests of a resident tester."""
 
 
 class _CallWatcher:
@@ -134,12 +140,26 @@ def _find_caller(is_source: Callable[[str], bool]) -> Any:
     return None
 
 
-def watch_test(connection: ProgramConnection, is_test_file: Callable[[str], bool]) -> None:
-    """From now on, note the test's files, processes, patches, seeds and measurements as obstacles."""
+def watch_test(connection: ProgramConnection | None) -> None:
+    """From now on, note the test's files, processes, patches, seeds and measurements as obstacles.
+
+    The hooks cannot be removed, so a later call only replaces the connection.
+    """
+    is_first = not _watched
+    _watched[:] = [connection]
+    if is_first:
+        _install_hooks()
+
+
+def _install_hooks() -> None:
+    work_dir = WorkDir()
+
+    def is_test_file(path: str) -> bool:
+        return path == TEST_FILE_NAME or work_dir.has_file(path)
 
     def note(reason: str) -> None:
         if _find_caller(is_test_file):
-            connection.note_obstacle(reason)
+            _watched[0].note_obstacle(reason)
 
     def on_event(event: str, args: tuple[Any, ...]) -> None:
         if event in _REASONS_BY_EVENT:
@@ -149,9 +169,9 @@ def watch_test(connection: ProgramConnection, is_test_file: Callable[[str], bool
             caller = sys._getframe(1)
             is_assertion = caller.f_globals.get("__name__") in _ASSERTION_MODULES
             if is_assertion or is_test_file(caller.f_code.co_filename):
-                connection.refuse(_RUNS_CODE)
+                _watched[0].refuse(_RUNS_CODE)
         elif event == "pickle.find_class" and _find_caller(is_test_file):
-            connection.refuse(_RUNS_CODE)  # a pickle that names no class or function is only data
+            _watched[0].refuse(_RUNS_CODE)  # a pickle that names no class or function is only data
 
     def on_call(module: str, args: Sequence[Any]) -> None:
         if module == "warnings":
@@ -166,7 +186,7 @@ def watch_test(connection: ProgramConnection, is_test_file: Callable[[str], bool
         elif module == "_pytest.monkeypatch":
             note(_PATCHES)
         elif getattr(args[0], "attribute", "") not in ("stdout", "stderr"):
-            connection.note_obstacle(_PATCHES)  # a decorator patches before the test's code runs
+            _watched[0].note_obstacle(_PATCHES)  # a decorator patches before the test's code runs
 
     def on_own_process_call(_module: str, _args: Sequence[Any]) -> None:
         if is_test_file(sys._getframe(2).f_code.co_filename):  # libraries do this for themselves
