@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import hashlib
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -30,7 +29,7 @@ from accord.ports.store import Writes
 from accord.stores.factory import find_local_blob, open_storage
 from accord.system.clock import SystemIds
 from benchmarks.capacity import start_cluster
-from benchmarks.server import read_service_cpu_seconds, start_server
+from benchmarks.server import describe_ratio, read_service_cpu_seconds, start_server
 
 TASKS = 1_000_000
 TASKS_PER_BLOB = 5
@@ -110,12 +109,7 @@ def compare(url: str, old: Path, empty: Path, blob_count: int) -> None:
             rounds.append(
                 [1000 * (a - b) / ROUND_SECONDS for a, b in zip(after, before, strict=True)]
             )
-        old_ms, empty_ms = map(statistics.median, zip(*rounds, strict=True))
-        ratios = [own / control for own, control in rounds]
-        print(
-            f"idle CPU time: {old_ms:.1f} ms per second against {empty_ms:.1f}, "
-            f"ratio {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-        )
+        print(f"idle CPU time: {describe_ratio(rounds, 'ms per second')}")
         old_mib, empty_mib = read_resident_mib(old), read_resident_mib(empty)
         print(f"memory: {old_mib:.0f} MiB against {empty_mib:.0f}, ratio {old_mib / empty_mib:.2f}")
         with print_duration("from deleting a blob's tasks to the freed quota"):

@@ -15,7 +15,6 @@ import argparse
 import json
 import os
 import random
-import statistics
 import subprocess
 import sys
 import time
@@ -23,7 +22,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from benchmarks.jobs import JOBS, evaluate
-from benchmarks.server import read_machine_cpu_seconds, start_server
+from benchmarks.server import describe_ratio, read_machine_cpu_seconds, start_server
 
 TURNS = 9
 
@@ -58,15 +57,8 @@ def compare(
         for _ in range(1 + turns)
     )
     for clock in ("CPU", "wall"):
-        ratios = [pair[this][clock] / pair[other][clock] for pair in pairs]
-        here, there = (
-            statistics.median(pair[side][clock] for pair in pairs) for side in (this, other)
-        )
-        print(
-            f"{job}: {here:.2f} s of {clock} time against {there:.2f}, "
-            f"ratio {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})",
-            flush=True,
-        )
+        seconds = [(pair[this][clock], pair[other][clock]) for pair in pairs]
+        print(f"{job}: {describe_ratio(seconds, f's of {clock} time')}", flush=True)
 
 
 def main() -> None:

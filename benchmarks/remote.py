@@ -9,7 +9,6 @@ import asyncio
 import http.client
 import json
 import ssl
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -18,7 +17,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from benchmarks.server import read_service_cpu_seconds, start_server
+from benchmarks.server import describe_ratio, read_service_cpu_seconds, start_server
 
 ROUNDS = 3
 CALLS = 100
@@ -75,12 +74,7 @@ def compare(data: Path, port: int, token: str, name: str) -> None:
     )
     for clock in rounds[0][0]:
         pairs = [(reused[clock], new[clock]) for reused, new in rounds]
-        reused_ms, new_ms = map(statistics.median, zip(*pairs, strict=True))
-        ratios = [own / control for own, control in pairs]
-        print(
-            f"{name}, {clock}: {reused_ms:.1f} ms against {new_ms:.1f}, "
-            f"ratio {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-        )
+        print(f"{name}, {clock}: {describe_ratio(pairs, 'ms')}")
 
 
 async def main() -> None:

@@ -1,13 +1,15 @@
-"""What the benchmarks share: a temporary server, and the machine's CPU time."""
+"""What the benchmarks share: a temporary server, meters of CPU time, and how to report a ratio."""
 
 from __future__ import annotations
 
 import json
 import os
+import statistics
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+import time
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -37,6 +39,11 @@ def start_server(*options: str, data: str | None = None) -> Iterator[str]:
                 process.terminate()
 
 
+def read_process_cpu_seconds(pid: int) -> float:
+    """Return a process's CPU time from its clock, because ``/proc`` rounds it to 10 ms."""
+    return time.clock_gettime(~pid << 3 | 2)  # the ID that clock_getcpuclockid(3) returns
+
+
 def read_service_cpu_seconds(data: Path, *services: str) -> float:
     """Return the CPU time of a server's services, with their child processes."""
     processes = []
@@ -45,7 +52,7 @@ def read_service_cpu_seconds(data: Path, *services: str) -> float:
         assert identity, service
         parent = psutil.Process(identity.pid)
         processes += [parent, *parent.children(recursive=True)]
-    return sum(sum(process.cpu_times()[:2]) for process in processes)
+    return sum(read_process_cpu_seconds(process.pid) for process in processes)
 
 
 def read_machine_cpu_seconds() -> float:
@@ -56,3 +63,13 @@ def read_machine_cpu_seconds() -> float:
     """
     times = psutil.cpu_times()
     return times.user + times.nice + times.system + times.irq + times.softirq
+
+
+def describe_ratio(pairs: Sequence[Sequence[float]], unit: str) -> str:
+    """Describe the medians of each round's figure and control, and the median and range of their ratios."""
+    own, control = map(statistics.median, zip(*pairs, strict=True))
+    ratios = [first / second for first, second in pairs]
+    return (
+        f"{own:.2f} {unit} against {control:.2f}, "
+        f"ratio {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+    )
