@@ -11,10 +11,12 @@ import subprocess
 import sys
 import tempfile
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
@@ -28,6 +30,7 @@ PYTHON = shutil.which("python3", path=DEFAULT_PATH) or sys.executable
 CLIENTS = 16
 PYTHON_SOURCE = """import bisect, heapq, itertools, math, sys
 from collections import defaultdict
+from contextlib import contextmanager
 from functools import lru_cache
 from typing import List
 numbers = [int(word) for word in sys.stdin.read().split()[1:]]
@@ -57,14 +60,17 @@ int main(void) {
 }
 """
 HUMAN_EVAL_HARNESS = """
-import sys
+import multiprocessing, sys
 from concurrent.futures import ThreadPoolExecutor
-from human_eval.data import read_problems
+from human_eval.data import read_problems, stream_jsonl
 from human_eval.execution import check_correctness
-def judge(problem):
-    return check_correctness(problem, problem["canonical_solution"], 60.0)["passed"]
+multiprocessing.set_start_method("fork")
+problems = read_problems(sys.argv[1])
+def judge(sample):
+    problem = problems[sample["task_id"]]
+    return check_correctness(problem, sample["completion"], float(sys.argv[3]))["passed"]
 with ThreadPoolExecutor(2) as pool:
-    assert all(pool.map(judge, read_problems().values()))
+    print(sum(pool.map(judge, stream_jsonl(sys.argv[2]))))
 """
 """What its command does, without the imports of NumPy and tqdm, which would make each fork slower."""
 
@@ -215,36 +221,69 @@ def make_sandboxfusion_job(url: str) -> Job:
     return msgspec.structs.replace(JOBS["run_code"], control_name="SandboxFusion", control=control)
 
 
-def write_solutions(data: Path, directory: str) -> Path:
-    """Write the solutions in a file of HumanEval's, MBPP's or EvalPlus's problems as samples."""
-    text = gzip.decompress(data.read_bytes()) if data.suffix == ".gz" else data.read_bytes()
-    lines = [
+def read_records(path: Path) -> list[dict[str, Any]]:
+    """Read a file of JSON lines, which may be gzipped."""
+    text = gzip.decompress(path.read_bytes()) if path.suffix == ".gz" else path.read_bytes()
+    return [json.loads(line) for line in text.splitlines()]
+
+
+def write_records(path: Path, records: Iterable[dict[str, Any]]) -> Path:
+    """Write a file of JSON lines, and return its path."""
+    path.write_text("".join(f"{json.dumps(record)}\n" for record in records))
+    return path
+
+
+def list_solutions(data: Path) -> list[dict[str, Any]]:
+    """Return the solutions in a file of HumanEval's, MBPP's or EvalPlus's problems as samples."""
+    return [
         {"task_id": p["task_id"], "completion": p.get("canonical_solution") or p["code"]}
-        for p in map(json.loads, text.splitlines())
+        for p in read_records(data)
     ]
-    samples = Path(directory, "samples.jsonl")
-    samples.write_text("".join(f"{json.dumps(line)}\n" for line in lines))
-    return samples
+
+
+@contextmanager
+def write_solutions(data: Path) -> Iterator[Path]:
+    """Yield a file with the problems' solutions as samples, in a new directory."""
+    with tempfile.TemporaryDirectory() as directory:
+        yield write_records(Path(directory, "samples.jsonl"), list_solutions(data))
+
+
+def run_accord_eval(url: str, problems: Path, samples: Path) -> int:
+    """Return how many samples pass. What the references have decided is cached beside the samples."""
+    argv = [sys.executable, "-m", "accord", "eval", str(problems), str(samples), "--url", url]
+    results = samples.with_name("results.jsonl")
+    results.unlink(missing_ok=True)
+    env = {**os.environ, "XDG_CACHE_HOME": str(samples.parent)}
+    subprocess.check_output([*argv, "--quiet", "--output", str(results)], env=env)
+    return sum(result["passed"] for result in read_records(results))
+
+
+def run_human_eval(checkout: Path, problems: Path, samples: Path, limit_seconds: float) -> int:
+    """Return how many samples pass in the harness of github.com/openai/human-eval."""
+    argv = [PYTHON, "-c", HUMAN_EVAL_HARNESS, str(problems), str(samples), str(limit_seconds)]
+    return int(subprocess.check_output(argv, cwd=checkout))
+
+
+def find_human_eval_problems(checkout: Path) -> Path:
+    """Return the file of problems in a checkout of the harness."""
+    return checkout.absolute() / "data" / "HumanEval.jsonl.gz"
 
 
 def evaluate(url: str, data: Path) -> None:
-    """Judge the solutions in a file of HumanEval's or MBPP's problems."""
-    with tempfile.TemporaryDirectory() as directory:
-        samples = write_solutions(data, directory)
-        argv = [sys.executable, "-m", "accord", "eval", str(data), str(samples), "--url", url]
-        env = {**os.environ, "XDG_CACHE_HOME": directory}  # so that the references run each time
-        summary = json.loads(subprocess.check_output([*argv, "--quiet", "--json"], env=env))
-    assert summary["pass@1"] == 1, summary
+    """Judge the solutions in a file of HumanEval's or MBPP's problems, as a first evaluation."""
+    with write_solutions(data) as samples:
+        assert run_accord_eval(url, data, samples) == len(read_records(samples))
 
 
 def make_human_eval_job(checkout: Path) -> Job:
     """Compare with the harness in a checkout of github.com/openai/human-eval, on its canonical solutions."""
+    data = find_human_eval_problems(checkout)
 
-    def run_harness(_count: int) -> None:
-        subprocess.run([PYTHON, "-c", HUMAN_EVAL_HARNESS], cwd=checkout, check=True)
+    def run_harness(count: int) -> None:
+        with write_solutions(data) as samples:
+            assert run_human_eval(checkout, data, samples, limit_seconds=60) == count
 
-    data = checkout.absolute() / "data" / "HumanEval.jsonl.gz"
-    count = len(gzip.decompress(data.read_bytes()).splitlines())
+    count = len(read_records(data))
     return Job(
         "a HumanEval sample", count, lambda url, _: evaluate(url, data), "human-eval", run_harness
     )
