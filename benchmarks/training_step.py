@@ -1,12 +1,16 @@
-"""What a training step's rewards cost: ``python -m benchmarks.training_step OTHER_PYTHON``.
+"""What a training step's rewards cost: ``python -m benchmarks.training_step OTHER_PYTHON VERL_PYTHON``.
 
 It compares this version with another one, and with verl's ``prime_code``, which has no sandbox. OTHER_PYTHON
-is as in ``benchmarks.paired``. verl must be installed here: ``pip install --no-deps verl numpy``.
+is as in ``benchmarks.paired``. VERL_PYTHON should be the build that runs programs in sandboxes, and needs
+``pip install --no-deps verl numpy``.
 
 Each problem has ten inputs and eight distinct replies with the usual imports. Half of the replies give a
 wrong answer, from one of the inputs on, and a tenth loop. All sides have the same time limit, run one reply
 per core, and stop a reply at its first failure. ``prime_code`` has no memory limit. Accord's trials of new
 problems are measured apart.
+
+``--replies`` measures a model's replies instead. Each line of that file has a ``row`` with ``inputs`` and
+``outputs``, and a ``reply`` with one block of code. ``prime_code`` runs them without a sandbox.
 
 Run it on an idle machine, because it counts the CPU time of all processes.
 """
@@ -15,23 +19,21 @@ from __future__ import annotations
 
 import argparse
 import functools
-import importlib.util
 import json
 import os
 import random
-import statistics
 import subprocess
 import sys
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from accord.grader import Grader
-from benchmarks.server import read_machine_cpu_seconds, start_server
+from benchmarks.jobs import read_records
+from benchmarks.server import describe_ratio, read_machine_cpu_seconds, start_server
 
 ROUNDS = 3
 PROBLEMS = 10
@@ -41,6 +43,7 @@ LIMIT_SECONDS = 5
 """The limit of ``prime_code.compute_score``."""
 SLOTS = len(os.sched_getaffinity(0))
 KINDS = ("right", "wrong", "looping", "wrong", *("right", "wrong") * 3)
+VERSIONS = ("default", "other version")
 GRADER_OPTIONS: dict[str, dict[str, Any]] = {
     "default": {},
     "time_factor=4": {"time_factor": 4},
@@ -58,17 +61,40 @@ def total(numbers: List[int]) -> int:
     return sum(heapq.nlargest(3, numbers))
 """
 MAIN = "print(total(list(map(int, sys.stdin.read().split()))))\n"
+PRIME_CODE = """
+import importlib.util, json, multiprocessing, os, sys
+from concurrent.futures import ProcessPoolExecutor
+verl = importlib.util.find_spec("verl") or sys.exit("Run pip install --no-deps verl numpy")
+sys.path.append(os.path.join(os.path.dirname(verl.origin), "utils", "reward_score"))
+from prime_code import apps_check_correctness
+multiprocessing.set_start_method("fork")
+def grade(sample):
+    code = sample[1].split("```python")[-1].split("```")[0]
+    results, _ = apps_check_correctness(sample[0], code, timeout=int(sys.argv[2]), debug=False)
+    return float(all(result is True for result in results))
+with ProcessPoolExecutor(int(sys.argv[1])) as pool:
+    for _, samples in map(json.loads, sys.stdin):
+        print(json.dumps(list(pool.map(grade, samples))), flush=True)
+"""
+"""The first pass of ``compute_score``. Its second pass, for partial credit, only adds to the cost.
+
+The rest of verl is not imported. That favors it, because PyTorch would slow down its forks.
+"""
+SERVE_REWARDS = "from benchmarks.training_step import serve_rewards; serve_rewards()"
 
 
 class Sample(NamedTuple):
     row: dict[str, Any]
     reply: str
-    kind: str
+    kind: str | None = None
+    """One of ``KINDS``. None for a model's reply, whose reward is not known."""
 
 
 Side = Callable[[Sequence[Sample]], list[float]]
 """Returns the rewards."""
 Timing = dict[str, float]
+Workload = tuple[str, dict[str, Timing]]
+"""A title with the timings by side, in which the controls follow the first."""
 
 
 def build_row(generator: random.Random, *, uses_stdin: bool) -> dict[str, Any]:
@@ -118,9 +144,8 @@ def serve_rewards() -> None:
 
 
 @contextmanager
-def start_accord(python: str) -> Iterator[dict[str, Side]]:
-    """Yield a side for each of ``GRADER_OPTIONS``, with this interpreter's server and client."""
-    argv = [python, "-c", "from benchmarks.training_step import serve_rewards; serve_rewards()"]
+def start_sides(*argv: str) -> Iterator[dict[str, Side]]:
+    """Start a command that answers as ``serve_rewards`` does. Yield a side for each of ``GRADER_OPTIONS``."""
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
 
         def grade(variant: str, samples: Sequence[Sample]) -> list[float]:
@@ -131,32 +156,14 @@ def start_accord(python: str) -> Iterator[dict[str, Side]]:
         yield {variant: functools.partial(grade, variant) for variant in GRADER_OPTIONS}
 
 
-@functools.cache
-def import_prime_code() -> Any:
-    """Import it without the rest of verl. That favors it, because PyTorch would slow down its forks."""
-    verl = importlib.util.find_spec("verl")
-    if verl is None or verl.origin is None:
-        sys.exit("Install verl first: pip install --no-deps verl numpy")
-    sys.path.append(str(Path(verl.origin).parent / "utils" / "reward_score"))
-    return importlib.import_module("prime_code")
-
-
-def grade_with_prime_code(sample: Sample) -> float:
-    """Run the first pass of ``compute_score``. Its second pass, for partial credit, only adds to the cost."""
-    code = sample.reply.removeprefix("```python").removesuffix("```")
-    results, _ = import_prime_code().apps_check_correctness(
-        sample.row, code, timeout=LIMIT_SECONDS, debug=False
-    )
-    return float(all(result is True for result in results))
-
-
 def measure(side: Side, samples: Sequence[Sample]) -> Timing:
-    """Return the seconds that a side takes, after checking its rewards."""
+    """Return the seconds that a side takes and the sum of its rewards, after checking the known ones."""
     cpu, started = read_machine_cpu_seconds(), time.monotonic()
     rewards = side(samples)
     seconds = {"CPU": read_machine_cpu_seconds() - cpu, "wall": time.monotonic() - started}
-    assert rewards == [float(sample.kind == "right") for sample in samples], rewards
-    return seconds
+    for sample, reward in zip(samples, rewards, strict=True):
+        assert sample.kind is None or reward == float(sample.kind == "right"), rewards
+    return {**seconds, "passed": sum(rewards)}
 
 
 def remove_code(samples: Sequence[Sample]) -> list[Sample]:
@@ -164,23 +171,34 @@ def remove_code(samples: Sequence[Sample]) -> list[Sample]:
     return [Sample(sample.row, "", "wrong") for sample in samples]
 
 
+def compare_sides(
+    sides: dict[str, Side], samples: Sequence[Sample], *names: str
+) -> dict[str, Timing]:
+    """Measure some sides in random order, and return their timings in the order of the names."""
+    timings = {name: measure(sides[name], samples) for name in random.sample(names, len(names))}
+    return {name: timings[name] for name in names}
+
+
+def run_real_round(sides: dict[str, Side], samples: Sequence[Sample]) -> Iterator[Workload]:
+    """Yield the workload of a model's replies."""
+    compare_sides(sides, remove_code(samples), *VERSIONS)  # keeps the trials out of the timings
+    yield f"{len(samples)} real replies", compare_sides(sides, samples, *VERSIONS, "prime_code")
+
+
 def run_round(
-    sides: dict[str, Side], seed: int, problems: int
-) -> Iterator[tuple[str, dict[str, Timing]]]:
-    """Yield each workload's title with its timings by side, in which the controls follow the first."""
-
-    def compare(samples: Sequence[Sample], *names: str) -> dict[str, Timing]:
-        timings = {name: measure(sides[name], samples) for name in random.sample(names, len(names))}
-        return {name: timings[name] for name in names}
-
+    sides: dict[str, Side], seed: int, problems: int, *, is_short: bool
+) -> Iterator[Workload]:
+    """Yield the workloads of generated replies. A short round stops after the replies that end."""
+    compare = functools.partial(compare_sides, sides)
     step = build_step(seed, problems, KINDS, uses_stdin=True)
     functions = build_step(seed, problems, ["right"], uses_stdin=False)
     ending = [sample for sample in step if sample.kind != "looping"]
     looping = [sample for sample in step if sample.kind == "looping"]
-    versions = ("default", "other version")
-    yield f"trials of {problems} new problems", compare(remove_code(step), *versions)
-    yield f"{len(ending)} replies that end", compare(ending, *versions, "prime_code")
-    yield f"{len(looping)} replies that loop", compare(looping, *versions, "prime_code")
+    yield f"trials of {problems} new problems", compare(remove_code(step), *VERSIONS)
+    yield f"{len(ending)} replies that end", compare(ending, *VERSIONS, "prime_code")
+    if is_short:
+        return
+    yield f"{len(looping)} replies that loop", compare(looping, *VERSIONS, "prime_code")
     for title, samples, variant in (
         (f"the whole step of {len(step)} replies", step, "time_factor=4"),
         (f"{len(functions)} right replies to function tests", functions, "partial_credit"),
@@ -191,41 +209,46 @@ def run_round(
 
 def report(title: str, rounds: Sequence[dict[str, Timing]]) -> None:
     subject, *controls = rounds[0]
-    print(title)
+    passed = (f"{timing['passed']:.0f} with {name}" for name, timing in rounds[0].items())
+    print(f"{title} (passed: {', '.join(passed)})")
     for control in controls:
         for clock in ("CPU", "wall"):
             pairs = [(timings[subject][clock], timings[control][clock]) for timings in rounds]
-            here, there = map(statistics.median, zip(*pairs, strict=True))
-            ratios = [own / other for own, other in pairs]
-            print(
-                f"  {subject} ÷ {control}: {here:.2f} s of {clock} time against {there:.2f}, "
-                f"ratio {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-            )
+            print(f"  {subject} ÷ {control}: {describe_ratio(pairs, f's of {clock} time')}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("other_python", metavar="OTHER_PYTHON")
+    parser.add_argument("verl_python", metavar="VERL_PYTHON")
+    parser.add_argument("--replies", type=Path, metavar="FILE")
+    parser.add_argument("--short", action="store_true", help="stop after the replies that end")
     parser.add_argument("--problems", type=int, default=PROBLEMS)
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     options = parser.parse_args()
-    import_prime_code()
+    records = read_records(options.replies) if options.replies else []
+    real = [Sample(record["row"], record["reply"]) for record in records]
     rounds = defaultdict(list)
     with (
-        start_accord(sys.executable) as this,
-        start_accord(options.other_python) as other,
-        ProcessPoolExecutor(SLOTS) as pool,
+        start_sides(sys.executable, "-c", SERVE_REWARDS) as this,
+        start_sides(options.other_python, "-c", SERVE_REWARDS) as other,
+        start_sides(options.verl_python, "-c", PRIME_CODE, str(SLOTS), str(LIMIT_SECONDS)) as verl,
     ):
         sides: dict[str, Side] = {
             **this,
             "other version": other["default"],
-            "prime_code": lambda samples: list(pool.map(grade_with_prime_code, samples)),
+            "prime_code": verl["default"],
         }
         for side in sides.values():  # warms up
             measure(side, build_step(0, 1, ["right"], uses_stdin=True))
         for number in range(1, options.rounds + 1):
             print(f"Round {number} of {options.rounds} ...", file=sys.stderr)
-            for title, timings in run_round(sides, number, options.problems):
+            workloads = (
+                run_real_round(sides, real)
+                if real
+                else run_round(sides, number, options.problems, is_short=options.short)
+            )
+            for title, timings in workloads:
                 rounds[title].append(timings)
     for title, all_timings in rounds.items():
         report(title, all_timings)
