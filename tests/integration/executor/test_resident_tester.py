@@ -178,9 +178,11 @@ def test_a_test_sees_nothing_of_the_one_before(slot):
 
 
 def test_a_test_function_runs_again_for_each_reply(slot):
+    tester = slot.start_tester()
     test = f"def test_it(): {TEST}"
     verdicts = [slot.judge(program, test).verdict for program in (RIGHT, "f = abs", RIGHT)]
     assert verdicts == [Verdict.OK, Verdict.WRONG_ANSWER, Verdict.OK]
+    assert slot.find_tester() == tester
 
 
 def test_each_test_gets_newly_seeded_random_numbers(slot):

@@ -130,7 +130,7 @@ MARK = (
         {"main.py": "import heapq", "heapq.py": MARK},
         {"main.py": "import re", "enum.py": MARK},
         {"main.py": "# coding: idna\npass", "stringprep.py": MARK},
-        {"main.py": f"# coding: utf-7\n#+AAo-{MARK}"},
+        {"main.py": f"# coding: utf-7\n#+AAo-{MARK}\n\n\n"},
         {"main.py": f"#\r{MARK}"},
         {"main.py": RUN_SOLUTION, "solution.py": MARK},
     ],
