@@ -11,6 +11,7 @@ import functools
 import hashlib
 import importlib.resources
 import itertools
+import marshal
 import os
 import shutil
 import threading
@@ -84,7 +85,7 @@ def take_fingerprint(paths: Iterable[str]) -> ToolchainFingerprint:
             continue
         states.append((info.st_ctime, info.st_ino, info.st_size))
     return ToolchainFingerprint(
-        hashlib.sha256(repr(states).encode()).hexdigest(), max(states)[0] if states else 0.0
+        hashlib.sha256(marshal.dumps(states, 2)).hexdigest(), max(states)[0] if states else 0.0
     )
 
 

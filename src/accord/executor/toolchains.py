@@ -10,7 +10,7 @@ import re
 import shutil
 import sys
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -263,14 +263,22 @@ class Toolchains:
         return [self._fingerprint(name, max_age).digest for name in self._languages_of(spec)]
 
     def find_problem(
-        self, spec: Spec, provider: SandboxProvider, slot: int, since: float, stop: threading.Event
+        self,
+        specs: Iterable[Spec],
+        provider: SandboxProvider,
+        slot: int,
+        since: float,
+        stop: threading.Event,
     ) -> str:
-        """Return why a run that began at ``since`` may have failed through its toolchain, or an empty string.
+        """Return why a run that began at ``since`` may have failed through a toolchain, or an empty string.
 
-        ``since`` is in seconds since the epoch. May run the canary in the sandbox of ``slot``.
+        ``specs`` are the run's programs, and ``since`` is in seconds since the epoch. May run the canary in
+        the sandbox of ``slot``.
         """
-        for name in self._languages_of(spec):
-            fingerprint = self._fingerprint(name)
+        uses = [(spec, name) for spec in specs for name in self._languages_of(spec)]
+        fingerprints = {name: self._fingerprint(name) for name in {name for _, name in uses}}
+        for spec, name in uses:
+            fingerprint = fingerprints[name]
             if spec.toolchain and name in self._installed:
                 if not self._is_intact(name, fingerprint):
                     return (

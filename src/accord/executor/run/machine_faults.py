@@ -98,19 +98,18 @@ def confirm_verdict(run: Run, verdict: Verdict) -> None:
 def find_machine_fault(run: Run) -> SandboxError | None:
     """Return the fault of the machine that may have made the run fail, if any.
 
-    No checker may be running: the toolchain is tested in the checker's sandbox.
+    No checker may be at work: the toolchain is tested in the checker's slot.
     """
     if run.control.stop.is_set():
         return None
     context = run.context
-    for spec in run.specs.values():
-        problem = context.toolchains.find_problem(
-            spec,
-            context.sandbox_provider,
-            run.slot + FIRST_CHECKER_SLOT,
-            run.started_at,
-            run.control.stop,
-        )
-        if problem:
-            return ToolchainBroken(problem)
+    problem = context.toolchains.find_problem(
+        run.specs.values(),
+        context.sandbox_provider,
+        run.slot + FIRST_CHECKER_SLOT,
+        run.started_at,
+        run.control.stop,
+    )
+    if problem:
+        return ToolchainBroken(problem)
     return Interrupted(run.interruption) if run.interruption and run.assignment.may_repeat else None
