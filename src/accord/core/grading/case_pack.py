@@ -9,10 +9,11 @@ A random salt prevents anyone from confirming a guess about the test cases from 
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -26,6 +27,7 @@ from accord.core.model.errors import Corrupt
 from accord.core.model.ids import Digest
 from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import (
+    MAX_CASES,
     Case,
     CasePackRef,
     ExpectedLines,
@@ -44,9 +46,13 @@ _DIGEST_BYTES = 32
 _LENGTH_BYTES = 8
 _PREAMBLE_BYTES = len(_MAGIC) + _DIGEST_BYTES + _LENGTH_BYTES
 _MAX_HEADER_BYTES = 256 << 20
+MAX_UPLOADED_HEADER_BYTES = 8 << 20
+"""The limit on the header of a pack that a client has built."""
 _CHUNK_BYTES = 1 << 20
 
 replace = msgspec.structs.replace
+ReadRange = Callable[[int, int], bytes]
+"""Returns bytes of a pack, given an offset and their maximum number. It returns none only at the end."""
 
 
 class TestSet(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,7 +81,14 @@ class TestSet(msgspec.Struct, frozen=True, kw_only=True):
     """The program that computes the verdict and score of each group that sets ``aggregator_args``."""
 
 
+class _UploadedHeader(msgspec.Struct):
+    """Decoding stops before it allocates too many test cases, and skips all other fields."""
+
+    cases: Annotated[tuple[Case, ...], msgspec.Meta(max_length=MAX_CASES)]
+
+
 _decode_test_set = serialization.Decoder(TestSet)
+_decode_uploaded_header = serialization.Decoder(_UploadedHeader)
 
 
 def encode_pack(tests: TestSet, read: Callable[[Content], Iterable[bytes]]) -> Iterator[bytes]:
@@ -119,24 +132,36 @@ def _aggregator_seconds_per_case(tests: TestSet) -> float:
 
 
 class PackReader:
-    """Random access to a pack, through ``read(offset, max_bytes)``. Raises Corrupt for an invalid pack."""
+    """Random access to a pack. Raises Corrupt for an invalid one.
 
-    def __init__(self, read: Callable[[int, int], bytes]) -> None:
+    A pack that ``is_uploaded`` comes from a client. It may have only test cases, and a smaller header.
+    """
+
+    def __init__(self, read: ReadRange, *, is_uploaded: bool = False) -> None:
         self._read = read
         preamble = b"".join(self._read_chunks(0, _PREAMBLE_BYTES))
         header_size = int.from_bytes(preamble[-_LENGTH_BYTES:])
-        if not preamble.startswith(_MAGIC) or header_size > _MAX_HEADER_BYTES:
+        if not is_pack(preamble):
             raise Corrupt("This is not a pack of test cases.")
+        if header_size > (MAX_UPLOADED_HEADER_BYTES if is_uploaded else _MAX_HEADER_BYTES):
+            raise Corrupt("The list of the test cases is too long.")
+
         header = b"".join(self._read_chunks(_PREAMBLE_BYTES, header_size))
         if hashlib.sha256(header).digest() != preamble[len(_MAGIC) : -_LENGTH_BYTES]:
             raise Corrupt("The tests are damaged: their checksum does not match.")
-        self.tests = _decode_test_set(header)
+        self.tests = _decode_uploaded_tests(header) if is_uploaded else _decode_test_set(header)
         """The test set that is stored in the pack's header. Read its contents with ``chunks``."""
         contents = _distinct_contents(self.tests)
         offsets = itertools.accumulate(
             (content.size for content in contents.values()), initial=_PREAMBLE_BYTES + header_size
         )
         self._offsets = dict(zip(contents, offsets, strict=False))
+
+    def with_source(self, read: ReadRange) -> PackReader:
+        """Return a reader of the same pack that gets its bytes from ``read``."""
+        reader = copy.copy(self)
+        reader._read = read
+        return reader
 
     def __contains__(self, content: Content) -> bool:
         return content.digest in self._offsets
@@ -156,6 +181,13 @@ class PackReader:
                 pass  # Reading to the end verifies the digest, without holding the content in memory.
             yield from self._read_chunks(offset, content.size)
 
+    def verify_contents(self) -> None:
+        """Read each content once, in the pack's order. Raises Corrupt if one does not match its digest."""
+        for digest, content in _distinct_contents(self.tests).items():
+            chunks = self._read_chunks(self._offsets[digest], content.size)
+            for _ in _verify_chunks(content, chunks):
+                pass
+
     def read_range(self, content: Content, offset: int, size: int) -> bytes:
         """Return at most ``size`` bytes (capped at 1 MiB) of a content in this pack, from ``offset``."""
         size = min(size, content.size - offset, _CHUNK_BYTES)
@@ -169,6 +201,26 @@ class PackReader:
                 raise Corrupt("The tests are damaged: their end is missing.")
             offset += len(chunk)
             yield chunk
+
+
+def is_pack(start: bytes) -> bool:
+    """Return whether a file that begins with these bytes is a pack."""
+    return start.startswith(_MAGIC)
+
+
+def _decode_uploaded_tests(header: bytes) -> TestSet:
+    """Decode a header that must be what ``encode_pack`` writes for test cases alone. Raises Corrupt."""
+    tests = TestSet(cases=_decode_uploaded_header(header).cases)
+    if serialization.encode(tests) != header:
+        raise Corrupt("It has more than test cases, or another version of Accord has written it.")
+
+    # A second size for one digest would escape ``verify_contents``.
+    sizes: dict[Digest, int] = {}
+    for path, content in contents_in(tests):
+        first_size = sizes.setdefault(content.digest, content.size)
+        if content.inline is not None or content.size < 0 or content.size != first_size:
+            raise Corrupt(f"Its header misstates {path[:100]}.")
+    return tests
 
 
 def pack_inline_cases(spec: Spec) -> Spec:

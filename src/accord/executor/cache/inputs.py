@@ -10,11 +10,10 @@ from __future__ import annotations
 import hashlib
 import os
 import threading
-import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from cachetools import LRUCache
 
@@ -24,6 +23,7 @@ from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, TaskId
 from accord.core.model.result import Content, is_damaged
 from accord.executor.cache.disk import CallGroup, DiskCache, read_fd_chunks
+from accord.executor.cache.segments import OpenSegments, Segment, find_range
 from accord.executor.link import MAX_CONCURRENT_CALLS, TransferWindow, run_ahead, run_concurrently
 from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock, IdGenerator
@@ -63,6 +63,11 @@ class PacedBlobSource:
             return self._judicator.read_blob(digest, offset, min(size, allowed))
 
 
+class _OpenPack(NamedTuple):
+    reader: PackReader
+    segments: OpenSegments
+
+
 class InputFetcher:
     """Fetches input contents for an executor's runs. Thread-safe.
 
@@ -86,22 +91,46 @@ class InputFetcher:
         self._clock = clock
         self._ids = ids
         self._lock = threading.Lock()
-        self._packs: LRUCache[Digest, PackReader] = LRUCache(_MAX_OPEN_PACKS)
+        self._packs: LRUCache[Digest, _OpenPack] = LRUCache(_MAX_OPEN_PACKS)
 
     def open_pack(self, content: Content, stop: threading.Event) -> PackReader:
-        """Return the test case pack in a blob. Raises the same errors as ``chunks``."""
-        with self._lock:
-            if (pack := self._packs.get(content.digest)) is not None:
-                return pack
+        """Return the test case pack in a blob. It is fetched as far as it is read.
+
+        This and the pack's methods raise the same errors as ``chunks``.
+        """
         if (inline := content.inline) is not None:
             return PackReader(lambda offset, size: inline[offset : offset + size])
-        fd = self._open_cached(content, stop)
-        if fd is None:  # too large for the cache
-            return PackReader(partial(self._download_range, content, stop))
-        pack = _pack_from_fd(fd)
+
         with self._lock:
-            self._packs[content.digest] = pack
-        return pack
+            known = self._packs.get(content.digest)
+        segments = known.segments if known else OpenSegments(content)
+        read = partial(self._read_pack, segments, stop)
+        if known:
+            return known.reader.with_source(read)
+
+        try:
+            reader = PackReader(read)
+        except Corrupt:
+            self._drop_pack(segments)
+            raise
+        with self._lock:
+            self._packs[content.digest] = _OpenPack(reader, segments)
+        return reader
+
+    def _read_pack(
+        self, segments: OpenSegments, stop: threading.Event, offset: int, size: int
+    ) -> bytes:
+        data = segments.read(offset, size, partial(self._open_cached, stop=stop))
+        if data is None:  # the cache has no room
+            return self._download_range(segments.pack, stop, offset, size)
+        return data
+
+    def _drop_pack(self, segments: OpenSegments) -> None:
+        """Forget a damaged pack, so that the next run downloads it again."""
+        with self._lock:
+            self._packs.pop(segments.pack.digest, None)
+        for segment in segments.opened:
+            self._cache.drop(_name_item(segment))
 
     def chunks(
         self, content: Content, stop: threading.Event, pack: PackReader | None = None
@@ -121,10 +150,10 @@ class InputFetcher:
             try:
                 yield from pack.chunks(content)
             except Corrupt:
-                with self._lock:  # the next run downloads it again
-                    for digest in [d for d, open_pack in self._packs.items() if open_pack is pack]:
-                        del self._packs[digest]
-                        self._cache.drop(f"blob-{digest}")
+                with self._lock:
+                    damaged = [p for p in self._packs.values() if p.reader.tests is pack.tests]
+                for open_pack in damaged:
+                    self._drop_pack(open_pack.segments)
                 raise
             return
 
@@ -145,8 +174,8 @@ class InputFetcher:
         """Return a descriptor for the cached content, fetching it if necessary; None if it cannot be
         cached.
         """
-        name = f"blob-{content.digest}"
-        if content.size > self._cache.max_item_bytes:
+        name = _name_item(content)
+        if len(find_range(content)) > self._cache.max_item_bytes:
             return None
         if (fd := self._cache.open(name)) is not None:
             return fd
@@ -157,7 +186,8 @@ class InputFetcher:
             if not call.is_first:
                 return self._cache.open(name)
             fd = self._cache.open(name)  # another run may have cached it since the first lookup
-            if fd is None and self._cache.add(name, self.download(content, stop), content.digest):
+            checksum = "" if isinstance(content, Segment) else content.digest
+            if fd is None and self._cache.add(name, self.download(content, stop), checksum):
                 fd = self._cache.open(name)
             call.has_result = fd is not None
             return fd
@@ -187,13 +217,18 @@ class InputFetcher:
         run_concurrently(cache_blob, batch.values(), MAX_CONCURRENT_CALLS)
 
     def download(self, content: Content, stop: threading.Event) -> Iterator[bytes]:
-        """Yield a blob's bytes from the judicator, without adding the blob to the cache."""
+        """Yield the bytes of a blob or a segment from the judicator, without adding them to the cache."""
         read = partial(self._download_range, content, stop)
-        reads = [partial(read, at, CHUNK_BYTES) for at in range(0, content.size, CHUNK_BYTES)]
+        reads = [partial(read, at, CHUNK_BYTES) for at in find_range(content)[::CHUNK_BYTES]]
         # A worker can make only one call at a time.
         is_serial = self._delegate is not None
+        chunks = (read() for read in reads) if is_serial else run_ahead(reads, stop)
+        if isinstance(content, Segment):  # the pack's reader checks the digest of each content
+            yield from chunks
+            return
+
         digest = hashlib.sha256()
-        for chunk in (read() for read in reads) if is_serial else run_ahead(reads, stop):
+        for chunk in chunks:
             digest.update(chunk)
             yield chunk
         if digest.hexdigest() != content.digest:
@@ -262,15 +297,9 @@ class LiveInputFeeder:
                 ended = chunk.ended
 
 
-def _pack_from_fd(fd: int) -> PackReader:
-    """Return the pack at the descriptor's position. The descriptor closes when the pack is garbage
-    collected.
-    """
-    start = os.lseek(fd, 0, os.SEEK_CUR)
-    try:
-        pack = PackReader(lambda offset, size: os.pread(fd, size, start + offset))
-    except BaseException:
-        os.close(fd)
-        raise
-    weakref.finalize(pack, os.close, fd)
-    return pack
+def _name_item(content: Content) -> str:
+    """Return the name of a blob or a segment in the cache."""
+    if isinstance(content, Segment):
+        key = f"{content.digest} {content.start} {content.end}"
+        return f"segment-{hashlib.sha256(key.encode()).hexdigest()}"
+    return f"blob-{content.digest}"
