@@ -259,8 +259,7 @@ def build_stdin_tests(
     texts = [text for position in order for text in pairs[position]]
     outputs = texts[1::2]
 
-    contents = iter(store.add_all(texts))
-    cases: list[Fields] = [{"stdin": stdin, "expected": next(contents)} for stdin in contents]
+    cases: list[Fields] = [{"stdin": pairs[n][0], "expected": pairs[n][1]} for n in order]
     if harness.input_file:
         cases = [case | {"files": {harness.input_file: case["stdin"]}} for case in cases]
 
@@ -283,7 +282,7 @@ def build_stdin_tests(
         cpp_standard=harness.cpp_standard,
         max_output_chars=max(map(len, outputs)),
         shortest_output=outputs[shortest],
-        replay=plan_replay(cases, outputs) if has_program else None,
+        replay=plan_replay(cases, outputs, store) if has_program else None,
     )
 
 

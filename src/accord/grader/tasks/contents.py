@@ -5,32 +5,34 @@ from __future__ import annotations
 import hashlib
 import io
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import IO, Any
+
+import msgspec
 
 from accord.client.json_values import encode_base64, encode_text
 from accord.client.transport import MAX_REQUEST_BYTES
-from accord.core.model.spec import MAX_CASES
+from accord.core.grading.case_pack import MAX_UPLOADED_HEADER_BYTES, TestSet, encode_pack
+from accord.core.model import result
+from accord.core.model.spec import MAX_CASES, Case
 from accord.grader.errors import DataError
 from accord.grader.memo import Memo
 
 _MAX_INLINE_BYTES = 8 << 10
 _MAX_SHARED_INLINE_BYTES = 512
 """Up to this size, repeating a problem's tests in each task costs less than looking up a blob."""
-_MAX_CASE_LIST_BYTES = 512 << 10
-"""Up to this size, all files of a problem's test cases go into the list of cases, which is one upload."""
-_MAX_INLINE_TOTAL_BYTES = 32 << 10
-"""Of larger tests, the smallest files go into that list, up to this size. Each other file is a blob."""
 _MAX_REFERENCES = 100_000
-_REFERENCE_BYTES = 80
-"""The size of a reference to a blob."""
+_CONTENT_FIELDS = ("stdin", "expected", "test")
+"""The fields of a test case that hold one content. ``files`` holds several."""
+
+_encode_json = json.JSONEncoder(separators=(",", ":")).encode
 
 Fields = dict[str, Any]
 """Some fields of a task, as the API takes them."""
 Content = str | Mapping[str, str]
 """The value of a task's file: text, base64, or the digest of a blob."""
 Cases = Sequence[Mapping[str, Any]] | Mapping[str, str]
-"""The value of a task's ``cases``: a list, or the digest of a blob that has it."""
+"""The value of a task's ``cases``: a list, or the digest of a blob that has them."""
 
 
 class ContentStore:
@@ -52,29 +54,43 @@ class ContentStore:
         """Return a ``source`` with these texts, by their paths."""
         return {"files": {path: self.add(text) for path, text in files.items()}}
 
-    def add_cases(self, cases: Sequence[Mapping[str, Any]]) -> Cases:
-        """Return the ``cases`` of a problem's tasks. Raises DataError if there are too many."""
-        data = json.dumps(cases, separators=(",", ":")).encode()
-        if len(cases) > MAX_CASES or len(data) > MAX_REQUEST_BYTES:
-            raise DataError(f"Its {len(cases):,} tests are too many for one task. Remove some.")
-        return cases if len(data) <= _MAX_SHARED_INLINE_BYTES else self._upload_once(data)
+    def add_cases(self, cases: Sequence[Fields]) -> Cases:
+        """Return the ``cases`` of a problem's tasks. Raises DataError if there are too many.
 
-    def add_all(self, texts: Iterable[str]) -> list[Content]:
-        """Return the contents of the files of a problem's test cases, in the same order."""
-        files = list(map(_encode, texts))
-        if sum(map(len, files)) <= _MAX_CASE_LIST_BYTES:
-            return [self._add(data, _MAX_CASE_LIST_BYTES) for data in files]
-        max_bytes = _MAX_INLINE_BYTES
-        total = 0
-        for size in sorted(map(len, files)):
-            if (total := total + size) > _MAX_INLINE_TOTAL_BYTES:
-                max_bytes = min(max_bytes, max(size - 1, _REFERENCE_BYTES))
-                break
-        return [self._add(data, max_bytes) for data in files]
+        The contents of ``cases`` are texts. They usually all go into one case pack, so that neither the
+        upload nor a task costs anything for each test.
+        """
+        if len(cases) > MAX_CASES:
+            raise _explain_excess(cases)
+        # A pack has complete limits, and only the server can complete those of a test case.
+        if _is_tiny(cases) or any("limits" in case for case in cases):
+            return self._add_list(cases)
+        return self._add_pack(cases)
 
     def clear(self) -> None:
         """Forget what was uploaded."""
         self._references.clear()
+
+    def _add_list(self, cases: Sequence[Fields]) -> Cases:
+        documents = [_convert_contents(case, self.add) for case in cases]
+        data = _encode_json(documents).encode()
+        if len(data) > MAX_REQUEST_BYTES:
+            raise _explain_excess(cases)
+        return documents if len(data) <= _MAX_SHARED_INLINE_BYTES else self._upload_once(data)
+
+    def _add_pack(self, cases: Sequence[Fields]) -> Cases:
+        documents = [_convert_contents(case, _to_inline_content) for case in cases]
+        tests = TestSet(cases=msgspec.convert(documents, tuple[Case, ...]))
+        # All contents are inline, so nothing has to be read.
+        preamble, header, *contents = encode_pack(tests, lambda _: ())
+        if len(header) > MAX_UPLOADED_HEADER_BYTES:
+            raise _explain_excess(cases)
+
+        # The header has the digests of the contents, so they need not be hashed again to find the pack.
+        return self._references.get(
+            preamble.hex(),
+            lambda: self._upload(io.BytesIO(b"".join([preamble, header, *contents]))),
+        )
 
     def _add(self, data: bytes, max_inline_bytes: int) -> Content:
         if len(data) <= max_inline_bytes:
@@ -88,3 +104,28 @@ class ContentStore:
 
 def _encode(value: str | bytes) -> bytes:
     return encode_text(value) if isinstance(value, str) else value
+
+
+def _to_inline_content(text: str) -> result.Content:
+    return result.inline_content(encode_text(text))
+
+
+def _convert_contents(case: Fields, convert: Callable[[str], object]) -> Fields:
+    """Return a test case with ``convert(text)`` in place of each of its texts."""
+    converted = {name: convert(case[name]) for name in _CONTENT_FIELDS if name in case}
+    if "files" in case:
+        converted["files"] = {path: convert(text) for path, text in case["files"].items()}
+    return case | converted
+
+
+def _is_tiny(cases: Sequence[Fields]) -> bool:
+    """Return whether the test cases are small enough to be repeated in each task."""
+    # Encoding large tests only to measure them would be slow.
+    chars = sum(len(case.get(name, "")) for case in cases for name in _CONTENT_FIELDS)
+    if chars > _MAX_SHARED_INLINE_BYTES:
+        return False
+    return len(_encode_json(cases)) <= _MAX_SHARED_INLINE_BYTES
+
+
+def _explain_excess(cases: Sequence[Fields]) -> DataError:
+    return DataError(f"Its {len(cases):,} tests are too many for one task. Remove some.")

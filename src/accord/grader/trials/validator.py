@@ -232,7 +232,7 @@ class ProblemValidator:
         return decisions
 
     def _plan_checker_trials(self, problem: Problem) -> list[ProgramToJudge]:
-        if not (trials := problem.tests.plan_checker_trials(self._builder.store)):
+        if not (trials := problem.tests.plan_checker_trials()):
             return []
         replayed = replace(problem, tests=trials.tests)
         texts = {_RIGHT_OUTPUT: trials.right, _EMPTY_OUTPUT: trials.empty, **trials.wrong}

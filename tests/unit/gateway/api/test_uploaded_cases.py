@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import io
 import json
 from typing import Any
@@ -9,11 +10,17 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from accord.core.grading import case_pack
+from accord.core.grading.case_pack import MAX_UPLOADED_HEADER_BYTES, encode_pack
 from accord.core.model.errors import Invalid, NotFound, TooLarge
 from accord.core.model.ids import UserName
-from accord.core.model.result import CaseResult, Verdict, inline_content
+from accord.core.model.result import CaseResult, Content, Verdict, inline_content
+from accord.core.model.serialization import encode
+from accord.core.model.spec import MAX_CASES, Case
 from accord.core.model.task import NewTask
 from accord.core.model.user import LOCAL_USER
+from accord.core.scheduling.matching import blob_contents
+from accord.gateway.api.intake import uploaded_cases
 from accord.gateway.api.intake.batch_stream import MAX_CHUNK_BYTES
 from accord.gateway.api.intake.contents import FilePart, PendingBlobs, ThreadSharing
 from accord.gateway.api.intake.task import TaskParser
@@ -162,11 +169,92 @@ def test_large_contents_are_kept_only_in_the_pack(site, intake):
     assert not parser.blobs.read_unsent(content)
 
 
-def test_blobs_of_a_short_list_are_not_copied(site, intake):
+def test_tasks_name_one_blob_however_many_their_list_refers_to(site, intake):
+    cases = upload(site, [{"stdin": upload(site, b"%d" % number)} for number in range(50)])
+
+    tasks = [intake.parse(cases) for _ in range(2)]
+
+    assert [len(blob_contents(task.spec)) for task in tasks] == [1, 1]
+    assert intake.lists_read == 1
+
+
+def test_large_blobs_of_a_short_list_are_not_copied(site, intake, monkeypatch):
+    monkeypatch.setattr(uploaded_cases, "MAX_COPIED_BYTES", 9000)
     cases = [{"stdin": upload(site, b"input"), "expected": "x" * 9000}]
     task = intake.parse(upload(site, cases))
     assert task == intake.parse(cases)
     assert site.judicator.blob_size(task.spec.cases[0].expected.digest) == 9000
+
+
+def build_pack(*cases: Case, **fields: Any) -> bytes:
+    return b"".join(encode_pack(case_pack.TestSet(cases=cases, **fields), lambda _: ()))
+
+
+def forge_pack(*cases: Case, contents: bytes) -> bytes:
+    """Return a pack whose header has exactly these test cases."""
+    header = encode(case_pack.TestSet(cases=cases))
+    preamble = b"ACCORD-TESTS-1\n" + hashlib.sha256(header).digest() + len(header).to_bytes(8)
+    return preamble + header + contents
+
+
+def name_blob(data: bytes, **changes: Any) -> Content:
+    return replace(inline_content(data), inline=None, **changes)
+
+
+@pytest.mark.parametrize("count", [2, 150])
+@pytest.mark.parametrize("fields", [{}, {"redundancy": {"delay_bound": 10_000}}])
+def test_uploaded_pack_is_used_without_a_copy(site, intake, count, fields):
+    case = Case(stdin=inline_content(b"1"), expected=inline_content(b"2"))
+    reference = upload(site, build_pack(*[case] * count))
+
+    task = intake.parse(reference, **fields)
+
+    assert [blob.digest for blob in blob_contents(task.spec)] == [reference["sha256"]]
+    assert [*site.judicator.context.blobs.digests()] == [reference["sha256"]]
+
+
+def test_uploaded_pack_means_the_same_as_its_list(site, intake):
+    pack = build_pack(Case(test=inline_content(b"assert f()"), checker_args=("a",)))
+    cases = [{"test": "assert f()", "checker_args": ["a"]}]
+
+    assert intake.parse(upload(site, pack)) == intake.parse(upload(site, cases))
+
+
+@pytest.mark.parametrize(
+    "pack",
+    [
+        pytest.param(build_pack(Case(stdin=inline_content(b"ab")))[:-1], id="truncated"),
+        pytest.param(build_pack(Case(), files={"a": inline_content(b"")}), id="not only cases"),
+        pytest.param(build_pack(Case(points=-1.0)), id="invalid case"),
+        pytest.param(build_pack(Case(files={"../a": inline_content(b"")})), id="invalid path"),
+        pytest.param(build_pack(), id="empty"),
+        pytest.param(build_pack(*[Case()] * (MAX_CASES + 1)), id="too many cases"),
+        pytest.param(forge_pack(Case(stdin=name_blob(b"a")), contents=b"b"), id="wrong digest"),
+        pytest.param(forge_pack(Case(stdin=name_blob(b"", size=-1)), contents=b""), id="negative"),
+        pytest.param(forge_pack(Case(stdin=inline_content(b"a")), contents=b"a"), id="inline"),
+        pytest.param(
+            forge_pack(
+                Case(stdin=name_blob(b"a"), expected=name_blob(b"a", size=2)), contents=b"a"
+            ),
+            id="two sizes",
+        ),
+    ],
+)
+def test_invalid_pack_is_refused(site, intake, pack):
+    with pytest.raises(Invalid):
+        intake.parse(upload(site, pack))
+
+
+def test_header_of_an_uploaded_pack_has_a_size_limit(site, intake):
+    pack = build_pack(Case(name="x" * MAX_UPLOADED_HEADER_BYTES))
+    with pytest.raises(Invalid, match="list of the test cases is too long"):
+        intake.parse(upload(site, pack))
+
+
+def test_template_refuses_a_pack(site, intake):
+    cases = upload(site, build_pack(Case(stdin=inline_content(b"{n}"))))
+    with pytest.raises(Invalid, match="cannot be a pack"):
+        intake.make_parser().parse_template({**PROGRAM, "cases": cases})
 
 
 def test_files_of_a_multipart_request_arrive_whole(site, intake):
@@ -199,8 +287,8 @@ def test_template_keeps_the_placeholders_of_its_list(site):
 
 
 def test_tasks_that_expand_too_far_for_a_list_fit_into_a_stream(site):
-    cases = [{"stdin": upload(site, b"input"), "args": ["x" * 30_000]}] * 5
-    tasks = [{**PROGRAM, "cases": upload(site, cases)}] * 230
+    cases = upload(site, [{"stdin": upload(site, b"input"), "args": ["x" * 30_000]}] * 5)
+    tasks = [{**PROGRAM, "cases": cases, "redundancy": {"delay_bound": 1000}}] * 230
     assert "NDJSON" in send(site, {"tasks": tasks}).text
     batch = site.judicator.batch(expect_json(stream(site, tasks))["id"]).batch
     assert batch.total == 230

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from accord.grader.tasks.contents import ContentStore
 from accord.grader.trials.decisions import Decision, DecisionCache, Flaw
 from accord.grader.trials.validator import (
     _correct_by_empty_program,
     _find_checker_flaw,
     find_fixed_isolation,
 )
-from tests.unit.grader.builders import ASSERTIONS, make_outcome, make_problem, make_program, refer
+from tests.unit.grader.builders import ASSERTIONS, make_outcome, make_problem, make_program
 
 TRIAL_NAMES = ("expected output", "empty output", "larger numbers")
 
@@ -81,7 +80,7 @@ def test_a_checker_may_fail_on_all_malformed_outputs_only_if_its_files_cannot_be
 def test_a_checker_is_tried_only_on_alterations_that_change_the_outputs():
     row = {"inputs": [""], "outputs": ["a b c"], "checker": "exit(0)"}
 
-    trials = make_problem(row).tests.plan_checker_trials(ContentStore(refer))
+    trials = make_problem(row).tests.plan_checker_trials()
 
     assert trials
     assert "other words" in trials.wrong

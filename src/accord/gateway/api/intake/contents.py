@@ -30,6 +30,7 @@ from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import Environment, Environments
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES, MAX_INLINE_TOTAL_BYTES, NewTask
 from accord.core.model.units import format_size
+from accord.gateway.api.intake.stored_blobs import StoredBlob
 from accord.ports.clock import IdGenerator
 
 _CHUNK_BYTES = 1 << 20
@@ -199,11 +200,14 @@ class PendingBlobs:
                 offset += len(chunk)
                 yield chunk
 
-    def read_range(self, content: Content, offset: int, size: int) -> bytes:
-        """Return up to ``size`` bytes of an inline or stored content. Raises NotFound if it was deleted."""
-        if content.inline is not None:
-            return content.inline[offset : offset + size]
-        return self._judicator.read_blob(content.digest, offset, size)
+    def open_stored(self, blob: Content) -> StoredBlob:
+        """Return a reader for ranges of a blob that the judicator has."""
+
+        def read(offset: int, size: int) -> bytes:
+            self.sharing.yield_to_others()
+            return self._judicator.read_blob(blob.digest, offset, size)
+
+        return StoredBlob(blob, read)
 
     def send(self, tasks: Iterable[NewTask]) -> None:
         """Upload the queued blobs that these tasks need. Raises the judicator's errors."""

@@ -14,7 +14,7 @@ import re
 import tempfile
 import types
 import typing
-from collections.abc import Callable, Container, Iterable, Mapping, Sized
+from collections.abc import Callable, Container, Mapping, Sized
 from types import MappingProxyType
 from typing import Any
 
@@ -84,6 +84,7 @@ from accord.gateway.api.intake.retries import (
 )
 from accord.gateway.api.intake.uploaded_cases import (
     PackedCases,
+    StoredPack,
     UploadedCases,
     has_uploaded_cases,
     make_cache_key,
@@ -142,8 +143,13 @@ class TaskParser:
             return self.parse(document)
         blob = self.blobs.resolve_digest(document["cases"]["sha256"], "cases")
         with self._uploaded_cases.get_user_lock(self._user):
-            cases = self._uploaded_cases.download(blob, self.blobs)
-            return self.parse({**document, "cases": cases})
+            listed = self._uploaded_cases.download(blob, self.blobs)
+            if listed.pack:
+                raise Invalid(
+                    "The cases of a template cannot be a pack. Upload them as a JSON list.",
+                    field="cases",
+                )
+            return self.parse({**document, "cases": listed.cases})
 
     def parse_retry(self, task: Task, changes: object) -> NewTask:
         """Parse the request of ``task`` again, with ``changes``. Raises Invalid, NotFound or Corrupt."""
@@ -155,15 +161,16 @@ class TaskParser:
         pack = None
         ref = task.spec.case_pack
         if ref and ref.content.inline is None and "cases" not in changes:
-            pack = PackReader(functools.partial(self.blobs.read_range, ref.content))
-        request = restore_request(task, pack)
+            reader = PackReader(self.blobs.open_stored(ref.content).read_range)
+            pack = StoredPack(ref.content, reader)
+        request = restore_request(task, pack.reader if pack else None)
         if not self._admin:  # retries do not inherit a priority that an administrator granted
             request["priority"] = min(task.priority, 0)
         new_task = self._parse(apply_changes(request, changes), None, lax=False, earlier_pack=pack)
         return replace(new_task, retry_of=task.id)
 
     def _parse(
-        self, raw: object, key: str | None, *, lax: bool, earlier_pack: PackReader | None = None
+        self, raw: object, key: str | None, *, lax: bool, earlier_pack: StoredPack | None = None
     ) -> NewTask:
         """Parse a request. ``earlier_pack`` has the contents that a retry's test cases name by digest."""
         document = _require_object(raw)
@@ -206,20 +213,23 @@ class TaskParser:
             # Another request may have packed them while this one waited for the lock.
             packed = uploaded.find_pack(cache_key, self.blobs)
             if packed is None:
-                request = {**document, "cases": uploaded.download(blob, self.blobs)}
-                new_task = self._build(request, key, lax=lax)
-                has_delay_bound = new_task.spec.redundancy.delay_bound is not None
-                if not should_pack(request["cases"], has_delay_bound=has_delay_bound):
+                listed = uploaded.download(blob, self.blobs)
+                request = {**document, "cases": listed.cases}
+                new_task = self._build(request, key, lax=lax, earlier_pack=listed.pack)
+                # The digests in a pack grant no access to blobs, so they must never get into a task.
+                if listed.pack is None and not should_pack(new_task.spec):
                     self.blobs.send([new_task])
                     return new_task
-                packed = self._pack_uploaded_cases(request, new_task.spec)
+                packed = self._pack_uploaded_cases(request, new_task.spec, listed.pack)
                 uploaded.add_pack(cache_key, packed)
 
         self._last_pack = {cache_key: packed}
         # Build it again, so that a repeated request gives the same task with or without the cache.
         return self._build_with_pack(document, key, packed, lax=lax)
 
-    def _pack_uploaded_cases(self, request: Document, spec: Spec) -> PackedCases:
+    def _pack_uploaded_cases(
+        self, request: Document, spec: Spec, earlier: StoredPack | None
+    ) -> PackedCases:
         """Pack the test cases of ``spec``, which was built from ``request``."""
         defaults: Document = {}
         if spec.expected and "expected" not in request:
@@ -227,7 +237,7 @@ class TaskParser:
         if _has_function_test(request["cases"]):
             defaults["interactor"] = {"protocol": PYTHON_PROTOCOL}
         return PackedCases(
-            pack=spec.case_pack or self._upload_pack(spec.cases, None),
+            pack=spec.case_pack or self._upload_pack(spec.cases, earlier),
             defaults=defaults,
             explicit=find_explicit_fields(request),
         )
@@ -245,7 +255,7 @@ class TaskParser:
         key: str | None,
         *,
         lax: bool,
-        earlier_pack: PackReader | None = None,
+        earlier_pack: StoredPack | None = None,
     ) -> NewTask:
         """Return the validated task. Its test cases are packed only if they are too many for a spec."""
         document = dict(request)
@@ -300,7 +310,7 @@ class TaskParser:
             requires = {"language_version": environment.host_python, **requires}
         return {**document, "environment": environment, "requires": requires}
 
-    def _with_case_pack(self, submission: Submission, earlier: PackReader | None) -> Submission:
+    def _with_case_pack(self, submission: Submission, earlier: StoredPack | None) -> Submission:
         """Validate the test cases, and move them into a blob."""
         self.blobs.sharing.run_in_thread(lambda: check_cases(submission.cases, self._settings.caps))
         check_function_tests(submission)
@@ -311,10 +321,13 @@ class TaskParser:
             case_pack=self._upload_pack(submission.cases, earlier),
         )
 
-    def _upload_pack(self, cases: tuple[Case, ...], earlier: PackReader | None) -> CasePackRef:
+    def _upload_pack(self, cases: tuple[Case, ...], earlier: StoredPack | None) -> CasePackRef:
         """Store test cases as one blob. Identical test cases produce the same blob."""
         test_set = TestSet(cases=cases)
-        read: Callable[[Content], Iterable[bytes]] = earlier.chunks if earlier else self.blobs.read
+        if earlier and earlier.reader.tests == test_set and self.blobs.is_stored(earlier.blob):
+            return make_pack_ref(test_set, earlier.blob)
+
+        read = earlier.reader.chunks if earlier else self.blobs.read
         with tempfile.SpooledTemporaryFile(_SPOOL_MEMORY_BYTES) as file:
             for index, chunk in enumerate(encode_pack(test_set, read)):
                 file.write(chunk)

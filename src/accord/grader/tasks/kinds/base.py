@@ -201,7 +201,7 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
         """Return a Python program that runs only what the row puts before a reply, if there is any."""
         return None
 
-    def plan_checker_trials(self, store: ContentStore) -> CheckerTrials | None:
+    def plan_checker_trials(self) -> CheckerTrials | None:
         """Return how to try the row's checker, if it has one. Raises as ``build_suite`` does."""
         return None
 

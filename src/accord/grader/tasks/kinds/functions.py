@@ -67,9 +67,7 @@ class FunctionTests(Tests, frozen=True, kw_only=True):
         else:
             access = self.describe_interface(mode.isolation)
             tester["entry_points"] = mode.isolation.entry_points or tester["entry_points"]
-        cases = self._list_cases(mode)
-        contents = store.add_all(case["test"] for case in cases)
-        cases = [case | access | {"test": test} for case, test in zip(cases, contents, strict=True)]
+        cases = [case | access for case in self._list_cases(mode)]
         return {"cases": store.add_cases(cases), "interactor": tester, **choose_stop_rules(mode)}
 
     def count_cases(self) -> int:

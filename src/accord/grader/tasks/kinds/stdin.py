@@ -43,20 +43,28 @@ _MIN_CHANGED_SHARE = 0.25
 class Replay(msgspec.Struct, frozen=True):
     """What it takes to try a checker on the expected outputs."""
 
-    cases: list[Fields]
+    cases: Cases
+    """The test cases, each with its expected output as a file."""
     alterations: list[str]
     """Those of ``replay.ALTERATIONS`` that change enough of the outputs."""
     has_outputs: bool
 
 
-def plan_replay(cases: list[Fields], outputs: Sequence[str]) -> Replay:
+def plan_replay(cases: list[Fields], outputs: Sequence[str], store: ContentStore) -> Replay:
+    """Return the plan for these test cases. They are uploaded now, so that it need not keep their texts."""
+    with_answers = [
+        case | {"files": {**case.get("files", {}), replay.EXPECTED_PATH: case["expected"]}}
+        for case in cases
+    ]
+
     samples = [text.split(maxsplit=_MAX_SAMPLED_WORDS)[:_MAX_SAMPLED_WORDS] for text in outputs]
     names_by_result: dict[str, str] = {}
     for name, alter in replay.ALTERATIONS.items():
         results = [alter(" ".join(words)).split() for words in samples]
         if alter is replay.change_words or _is_clearly_different(samples, results):
             names_by_result.setdefault(repr(results), name)
-    return Replay(cases, list(names_by_result.values()), has_outputs=any(samples))
+    alterations = list(names_by_result.values())
+    return Replay(store.add_cases(with_answers), alterations, has_outputs=any(samples))
 
 
 def _is_clearly_different(outputs: list[list[str]], results: list[list[str]]) -> bool:
@@ -181,17 +189,13 @@ class StdinTests(Tests, frozen=True, kw_only=True):
             tolerance=max((t for t in tolerances if isinstance(t, int | float)), default=0),
         )
 
-    def plan_checker_trials(self, store: ContentStore) -> CheckerTrials | None:
+    def plan_checker_trials(self) -> CheckerTrials | None:
         if self.replay is None:
             return None
 
-        cases = [
-            case | {"files": {**case.get("files", {}), replay.EXPECTED_PATH: case["expected"]}}
-            for case in self.replay.cases
-        ]
         tests = replace(
             self,
-            cases=store.add_cases(cases),
+            cases=self.replay.cases,
             prelude="none",
             seconds=DEFAULT_EXECUTE_LIMITS.wall,
             memory_bytes=max(self.memory_bytes, DEFAULT_EXECUTE_LIMITS.memory),
