@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -69,6 +69,14 @@ class FaultyLink:
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
         self._fail_if_down()
         return self._judicator.read_blob(digest, offset, size)
+
+    def read_blobs(self, digests: Sequence[Digest]) -> list[bytes]:
+        self._fail_if_down()
+        return self._judicator.read_blobs(digests)
+
+    def put_blobs(self, blobs: Sequence[bytes]) -> None:
+        self._fail_if_down()
+        self._judicator.put_blobs(blobs)
 
     def write_blob(self, upload: str, offset: int, data: bytes) -> None:
         self._fail_if_down()

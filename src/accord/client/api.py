@@ -49,6 +49,7 @@ from accord.client.transport import (
     paginate,
     wait_until_done,
 )
+from accord.client.uploads import upload_all
 
 _MAX_EXACT_COUNT = 10_000
 _ENVIRONMENTS_PATH = "/api/v1/environments"
@@ -216,6 +217,19 @@ class Client(CourseMethods):
             return {"sha256": self._http.upload(file, sha256, temporary=temporary)}
         with Path(file).open("rb") as stream:
             return {"sha256": self._http.upload(stream, sha256, temporary=temporary)}
+
+    def upload_all(
+        self, files: Iterable[bytes | str | os.PathLike[str]], *, temporary: bool = False
+    ) -> Sequence[dict[str, str]]:
+        """Upload many files as ``upload`` does, but with few requests. Return a reference to each.
+
+        A file is given by its path, or as bytes.
+
+        Raises TooLarge, StorageFull, and OSError if a file cannot be read.
+        """
+        sources = [file if isinstance(file, bytes) else Path(file) for file in files]
+        digests = upload_all(self._http, sources, temporary=temporary)
+        return [{"sha256": digest} for digest in digests]
 
     def renew_upload(self, sha256: str) -> bool:
         """Keep an upload for another day. Return False if the server no longer has it.

@@ -280,6 +280,7 @@ class AsyncClient:
     upload_if_large = _wrap_method(Client.upload_if_large)
     upload_shared_content = _wrap_method(Client.upload_shared_content)
     upload = _wrap_method(Client.upload)
+    upload_all = _wrap_method(Client.upload_all)
     run = _wrap_method(Client.run)
     get = _wrap_method(Client.get)
     wait = _wrap_method(Client.wait)

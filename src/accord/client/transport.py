@@ -9,7 +9,6 @@ import base64
 import copy
 import functools
 import hashlib
-import io
 import json
 import math
 import os
@@ -32,6 +31,7 @@ from accord.client.errors import (
 )
 from accord.client.json_values import to_json_value
 from accord.client.model import Batch, Task
+from accord.client.uploads import upload_all
 
 if TYPE_CHECKING:
     from urllib3 import BaseHTTPResponse
@@ -299,38 +299,20 @@ class Transport:
         """Return a request body that fits the size limit, uploading its large strings if necessary."""
         if len(json.dumps(document)) <= _MAX_INLINE_DOCUMENT_BYTES:
             return document
-        reduced: dict[str, Any] = self.offload_strings(document)
+        files: list[bytes] = []
+        reduced: dict[str, Any] = _extract_strings(document, _MAX_INLINE_CHARS, files)
         has_case_list = isinstance(reduced.get("cases"), list)  # or else a blob reference
         if has_case_list and len(json.dumps(reduced)) > _MAX_INLINE_DOCUMENT_BYTES:
-            reduced["cases"] = [self._offload_case(case) for case in reduced["cases"]]
+            reduced["cases"] = [_extract_case_strings(case, files) for case in reduced["cases"]]
+        upload_all(self, files, temporary=True)
         return reduced
 
-    def _offload_case(self, case: dict[str, Any]) -> dict[str, Any]:
-        """Upload even short strings of a test case: thousands of them exceed the limit together."""
-        return {
-            name: self.offload_strings(value, _MAX_INLINE_CASE_CHARS)
-            if name in _CASE_CONTENT_FIELDS
-            else value
-            for name, value in case.items()
-        }
-
-    def offload_strings(
-        self, value: Any, max_chars: int = _MAX_INLINE_CHARS, *, temporary: bool = True
-    ) -> Any:
-        """Upload the strings longer than ``max_chars``, and return ``value`` with blob references."""
-        offload = functools.partial(self.offload_strings, max_chars=max_chars, temporary=temporary)
-        if isinstance(value, Mapping):
-            if value.keys() == {"base64"} and len(value["base64"]) > max_chars:
-                return self._upload_bytes(base64.b64decode(value["base64"]), temporary=temporary)
-            return {key: offload(inner) for key, inner in value.items()}
-        if isinstance(value, list | tuple):
-            return [*map(offload, value)]
-        if isinstance(value, str) and len(value) > max_chars:
-            return self._upload_bytes(value.encode(), temporary=temporary)
-        return value
-
-    def _upload_bytes(self, content: bytes, *, temporary: bool) -> dict[str, str]:
-        return {"sha256": self.upload(io.BytesIO(content), temporary=temporary)}
+    def offload_strings(self, value: Any, *, temporary: bool = True) -> Any:
+        """Upload the long strings in a document, and return it with blob references in their place."""
+        files: list[bytes] = []
+        reduced = _extract_strings(value, _MAX_INLINE_CHARS, files)
+        upload_all(self, files, temporary=temporary)
+        return reduced
 
     def _upload_offset(self, path: str) -> int | None:
         """Return the number of bytes of a blob that the gateway has, or None if it is complete."""
@@ -409,6 +391,34 @@ class Transport:
             if response.status >= 300:
                 self._check_status(Response(response.status, response.headers, response.read()))
             yield from iter_lines(response)
+
+
+def _extract_strings(value: Any, max_chars: int, files: list[bytes]) -> Any:
+    """Return ``value`` with blob references for the strings over ``max_chars``, which go to ``files``."""
+    extract = functools.partial(_extract_strings, max_chars=max_chars, files=files)
+    if (
+        isinstance(value, Mapping)
+        and value.keys() == {"base64"}
+        and len(value["base64"]) > max_chars
+    ):
+        files.append(base64.b64decode(value["base64"]))
+    elif isinstance(value, str) and len(value) > max_chars:
+        files.append(value.encode())
+    elif isinstance(value, Mapping):
+        return {key: extract(inner) for key, inner in value.items()}
+    else:
+        return [*map(extract, value)] if isinstance(value, list | tuple) else value
+    return {"sha256": hashlib.sha256(files[-1]).hexdigest()}
+
+
+def _extract_case_strings(case: dict[str, Any], files: list[bytes]) -> dict[str, Any]:
+    """Extract even short strings of a test case: thousands of them exceed the limit together."""
+    return {
+        name: _extract_strings(value, _MAX_INLINE_CASE_CHARS, files)
+        if name in _CASE_CONTENT_FIELDS
+        else value
+        for name, value in case.items()
+    }
 
 
 TaskOrBatch = TypeVar("TaskOrBatch", Task, Batch)

@@ -1,12 +1,15 @@
 """Paces an executor's transfers to the speed of its link to the judicators.
 
-A blob travels in chunks, one per call. If the calls in flight carried more than the link delivers in a few
-seconds, they would time out, and so would the reports behind them. So all transfers in one direction share a
-``TransferWindow``, which keeps about one second's worth of bytes in flight.
+A large blob travels in chunks, one per call, and small ones travel together. If the calls in flight carried
+more than the link delivers in a few seconds, they would time out, and so would the reports behind them. So
+all transfers in one direction share a ``TransferWindow``, which keeps about one second's worth of bytes in
+flight.
 """
 
 from __future__ import annotations
 
+import bisect
+import itertools
 import math
 import threading
 from collections import deque
@@ -89,11 +92,32 @@ class TransferWindow:
         """
         with self._lock:
             size = self._acquire(wanted)
+        with self._measure_call(size):
+            yield size
+
+    @contextmanager
+    def reserve_whole(self, sizes: Sequence[int]) -> Iterator[int]:
+        """Like ``reserve``, but yield how many of the first blobs of these sizes one call may carry.
+
+        If that is 0, make no call: the link is too slow for the first one, which must travel in chunks.
+        """
+        with self._lock:
+            allowed = self._acquire(sum(sizes))
+            count = bisect.bisect_right([*itertools.accumulate(sizes)], allowed)
+            size = sum(sizes[:count])
+            self._bytes_in_flight -= allowed - size
+        with self._measure_call(size):
+            yield count
+
+    @contextmanager
+    def _measure_call(self, size: int) -> Iterator[None]:
+        """Learn from a call that has acquired ``size`` bytes, and release them."""
+        with self._lock:
             delivered_before = self._delivered_bytes
 
         started_at = self._clock.monotonic()
         try:
-            yield size
+            yield
         except AccordError as error:
             with self._lock:
                 if isinstance(error, NoResponse):
@@ -102,7 +126,8 @@ class TransferWindow:
         else:
             with self._lock:
                 seconds = self._clock.monotonic() - started_at
-                self._limit.record_call(size, seconds, self._delivered_bytes - delivered_before)
+                if size:  # otherwise there may have been no call
+                    self._limit.record_call(size, seconds, self._delivered_bytes - delivered_before)
                 self._delivered_bytes += size
         finally:
             with self._lock:

@@ -351,7 +351,9 @@ class ExecutorService:
         calls = SingleFlight(clock)
         cache = DiskCache(self._data / "cache", settings.cache_bytes, ledger)
         blobs = PacedBlobSource(self._judicator, clock)
-        inputs = InputFetcher(blobs, cache, calls, clock, self._ids)
+        inputs = InputFetcher(
+            blobs, cache, calls, clock, self._ids, read_group=blobs.read_first_blobs
+        )
         environments = EnvironmentCache(
             self._data / "environments",
             settings.environment_bytes or DEFAULT_CACHE_BYTES,

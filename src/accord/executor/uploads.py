@@ -1,20 +1,23 @@
 """Uploads the output files of spooled results. A result is reported once the judicator has all its files.
 
-``Uploader`` runs the uploads that the job table starts. ``BlobSender`` sends one file, and
-resumes it after an interruption.
+``Uploader`` runs the uploads that the job table starts. ``BlobSender`` sends small files together, and a
+large one in chunks, which it resumes after an interruption.
 """
 
 from __future__ import annotations
 
+import operator
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import IO
 
 from msgspec.structs import replace
 
 from accord.core.cluster.node_identity import EXECUTOR
+from accord.core.model.blob_groups import group_small_blobs, is_small
 from accord.core.model.errors import (
     AccordError,
     Corrupt,
@@ -27,7 +30,7 @@ from accord.core.model.errors import (
 )
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest
-from accord.core.model.result import EMPTY_CONTENT, Content, ErrorClass, Failure
+from accord.core.model.result import EMPTY_CONTENT, Content, ErrorClass, Failure, inline_content
 from accord.executor.job import Job
 from accord.executor.job_table import JobTable
 from accord.executor.link import (
@@ -52,6 +55,7 @@ NO_SPACE_TIMEOUT_SECONDS = 45.0
 It cannot wait forever, because its own files may be what fills the disk. The timeout leaves the
 judicator time to delete unused files.
 """
+_DAMAGED_MESSAGE = "A stored output was damaged on the disk of the executor."
 
 _log = logs.get_logger("executor.uploads")
 
@@ -88,6 +92,47 @@ class BlobSender:
                 if refusals:
                     raise refusals[0]
         return Content(digest=blob[0], size=blob[1])
+
+    def send_files(
+        self, files: Mapping[Digest, Path], stop: threading.Event, parallel_calls: int
+    ) -> None:
+        """Upload files, given by their digests. Raises Corrupt if one has another, and like ``send``."""
+        blobs = [Content(digest=digest, size=path.stat().st_size) for digest, path in files.items()]
+        uploads = [
+            *(partial(self._send_group, group, files, stop) for group in group_small_blobs(blobs)),
+            *(partial(self._send_file, blob, files, stop) for blob in blobs if not is_small(blob)),
+        ]
+        run_concurrently(operator.call, uploads, parallel_calls)
+
+    def _send_file(
+        self, blob: Content, files: Mapping[Digest, Path], stop: threading.Event
+    ) -> None:
+        with files[blob.digest].open("rb") as file:
+            if self.send(file, stop) != blob:
+                raise Corrupt(_DAMAGED_MESSAGE)
+
+    def _send_group(
+        self, group: Sequence[Content], files: Mapping[Digest, Path], stop: threading.Event
+    ) -> None:
+        """Upload small files, as many in each call as the link allows."""
+
+        def read(blob: Content) -> bytes:
+            data = files[blob.digest].read_bytes()
+            if inline_content(data).digest != blob.digest:
+                raise Corrupt(_DAMAGED_MESSAGE)
+            return data
+
+        def send_first(blobs: Sequence[Content]) -> int:
+            with self._window.reserve_whole([blob.size for blob in blobs]) as count:
+                if count:
+                    self._judicator.put_blobs([*map(read, blobs[:count])])
+            return count
+
+        while group:
+            count = self._retry(partial(send_first, group), stop, is_pinned=False)
+            if not count:
+                self._send_file(group[0], files, stop)
+            group = group[count or 1 :]
 
     def _try_send(
         self,
@@ -131,11 +176,13 @@ class BlobSender:
             _log.warning("The judicator has lost an upload; it starts again", extra=extra)
             return None
 
-    def _retry[T](self, call: Callable[[], T], stop: threading.Event) -> T:
+    def _retry[T](
+        self, call: Callable[[], T], stop: threading.Event, *, is_pinned: bool = True
+    ) -> T:
         """Repeat a call of an upload until it succeeds.
 
-        Only the judicator that has the first chunk can take the rest. If it stays unreachable while
-        another one answers, raise _JudicatorGone.
+        If the call ``is_pinned``, only the judicator that has the first chunk can take it. If that one
+        stays unreachable while another one answers, raise _JudicatorGone.
         """
         backoff = Backoff(self._ids.jitter)
         failures = 0
@@ -148,7 +195,7 @@ class BlobSender:
             except Unavailable as error:
                 extra = {"action": "upload_retry", "reason": error.message}
                 _log.warning("An upload was interrupted and will be resumed", extra=extra)
-                is_unreachable = isinstance(error, NoResponse)
+                is_unreachable = is_pinned and isinstance(error, NoResponse)
                 if is_unreachable and has_alternative:
                     raise _JudicatorGone(error.message) from error
                 failures += 1
@@ -197,15 +244,11 @@ class Uploader:
         self._jobs.end_upload(job)
 
     def _upload(self, job: Job, stop: threading.Event, parallel_files: int) -> None:
-        files = job.spooled.blob_files if job.spooled and not job.is_cancelled else {}
-
-        def send(digest: Digest) -> None:
-            with self._spool.file_path(job.key, files[digest]).open("rb") as file:
-                if self._sender.send(file, stop).digest != digest:
-                    raise Corrupt("A stored output was damaged on the disk of the executor.")
+        names = job.spooled.blob_files if job.spooled and not job.is_cancelled else {}
+        files = {digest: self._spool.file_path(job.key, name) for digest, name in names.items()}
 
         try:
-            run_concurrently(send, files, parallel_files)
+            self._sender.send_files(files, stop, parallel_files)
         except Stopped:
             return  # the next pass reports a cancelled job, and a closed table leaves it in the spool
         except (Corrupt, OSError) as error:

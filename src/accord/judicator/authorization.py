@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
+from itertools import batched
 from typing import Any
 
 import msgspec
@@ -25,9 +26,10 @@ from accord.core.cluster.node_identity import (
     Peer,
     revoked_error,
 )
+from accord.core.model.blob_groups import MAX_LOOKUP_BLOBS
 from accord.core.model.errors import Forbidden, NotRegistered, Unavailable
 from accord.core.model.ids import Digest, ExecutorName, TaskId
-from accord.core.model.result import ErrorClass, Failure, Result
+from accord.core.model.result import ErrorClass, Failure, Result, inline_content
 from accord.core.model.task import Task
 from accord.core.model.user import (
     DEFAULT_QUOTA_DIVISOR,
@@ -277,15 +279,18 @@ class _ExecutorGuard(ExecutorCalls):
         Otherwise the task's user would gain read access to that blob.
         """
         contents = finished.end.contents() if isinstance(finished.end, Result) else ()
-        if all(c.inline is not None or self._has_uploaded(c.digest) for c in contents):
+        if self._has_uploaded({content.digest for content in contents if content.inline is None}):
             return finished
         return _replace(finished, end=_FOREIGN_BLOB_FAILURE)
 
-    def _has_uploaded(self, digest: Digest) -> bool:
+    def _has_uploaded(self, digests: Collection[Digest]) -> bool:
         if self._owner:
-            return self._access.has_uploaded(self._owner, digest)
-        # The upload may have gone to another judicator.
-        return self._inner.blob_size_for(digest, self._upload_account) is not None
+            return all(self._access.has_uploaded(self._owner, digest) for digest in digests)
+        # The uploads may have gone to another judicator.
+        return all(
+            len(self._inner.find_blobs(page, self._upload_account, keep=False)) == len(page)
+            for page in batched(digests, MAX_LOOKUP_BLOBS)
+        )
 
     def _record_assignments(self, response: ReportResponse) -> ReportResponse:
         if response.assign:
@@ -312,6 +317,25 @@ class _ExecutorGuard(ExecutorCalls):
         if self._owner:
             self._access.record_upload(self._owner, digest)
         return digest, size
+
+    def put_blobs(self, blobs: Sequence[bytes], user: str = "") -> None:  # noqa: ARG002  # as in commit_blob
+        if self._owner:
+            size = sum(max(len(data), MIN_CHARGED_FILE_BYTES) for data in blobs)
+            self._access.charge_upload(self._owner, size)
+        self._inner.put_blobs(blobs, "" if self._owner else self._upload_account)
+
+        for content in map(inline_content, blobs):
+            self._on_chunk(self._name, content.digest, 0, content.size)
+            if self._owner:
+                self._access.record_upload(self._owner, content.digest)
+
+    def read_blobs(self, digests: Sequence[Digest]) -> list[bytes]:
+        for digest in digests:
+            self._check_readable(digest)
+        blobs = self._inner.read_blobs(digests)
+        for digest, data in zip(digests, blobs, strict=True):
+            self._on_chunk(self._name, digest, 0, len(data))
+        return blobs
 
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
         self._check_readable(digest)

@@ -9,7 +9,8 @@ decides which blobs to remove.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from concurrent import futures
 from typing import Protocol
 
 import msgspec
@@ -24,6 +25,9 @@ COLLECTOR_PREFIX = "collector/"
 """The prefix of the collector's key-value pairs. They describe one store, and are not in its backups."""
 BACKUP_LEASE_PREFIX = COLLECTOR_PREFIX + "backup/"
 """No blob is deleted while a pair with this prefix holds a time in the future, as a decimal number."""
+_MAX_SERIAL_BLOBS = 16
+_WRITER_THREADS = 16
+"""Concurrent writes share the round trips to a database or a bucket."""
 
 
 class SmallBlob(msgspec.Struct, frozen=True):
@@ -48,13 +52,20 @@ class BlobStore(Protocol):
 
     def put_all(self, blobs: Sequence[SmallBlob]) -> None:
         """Store blobs of a few MiB in total, as ``put`` and ``allow`` do. This is not atomic."""
-        for blob in blobs:
+
+        def put(blob: SmallBlob) -> None:
             digest, _ = self.put([blob.data], blob.users[0] if blob.users else None)
             for user in blob.users[1:]:
                 self.allow(digest, user)
 
+        _call_for_each(put, blobs)
+
     def allow(self, digest: Digest, user: UserName) -> int | None:
         """Grant a user access and renew the blob. Return the size in bytes, or None if not found."""
+
+    def allow_all(self, digests: Sequence[Digest], user: UserName) -> dict[Digest, int]:
+        """Like ``allow`` for each blob. Return the sizes of those that exist."""
+        return _collect_sizes(lambda digest: self.allow(digest, user), digests)
 
     def size_for(self, digest: Digest, user: UserName) -> int | None:
         """Return the blob's size in bytes, or None if it does not exist or the user has no access.
@@ -63,11 +74,19 @@ class BlobStore(Protocol):
         blob like ``renew``.
         """
 
+    def sizes_for(self, digests: Sequence[Digest], user: UserName) -> dict[Digest, int]:
+        """Like ``size_for`` for each blob. Return the sizes of those that the user has."""
+        return _collect_sizes(lambda digest: self.size_for(digest, user), digests)
+
     def renew(self, digest: Digest) -> int | None:
         """Return the blob's size in bytes, or None if it does not exist.
 
         Afterwards its last write is at most ``RENEW_INTERVAL_SECONDS`` ago.
         """
+
+    def renew_all(self, digests: Sequence[Digest]) -> dict[Digest, int]:
+        """Like ``renew`` for each blob. Return the sizes of those that exist."""
+        return _collect_sizes(self.renew, digests)
 
     def users(self, digest: Digest) -> list[UserName]:
         """Return the users with access to the blob, sorted."""
@@ -117,3 +136,18 @@ class BlobStore(Protocol):
         The check may take as long as a read.
         """
         return  # Most stores use no external service.
+
+
+def _collect_sizes(
+    find_size: Callable[[Digest], int | None], digests: Sequence[Digest]
+) -> dict[Digest, int]:
+    sizes = zip(digests, _call_for_each(find_size, digests), strict=True)
+    return {digest: size for digest, size in sizes if size is not None}
+
+
+def _call_for_each[Item, T](function: Callable[[Item], T], items: Sequence[Item]) -> list[T]:
+    """Return the result for each item. The calls are concurrent if there are many."""
+    if len(items) <= _MAX_SERIAL_BLOBS:
+        return [function(item) for item in items]
+    with futures.ThreadPoolExecutor(_WRITER_THREADS, "blob-writer") as pool:
+        return list(pool.map(function, items))

@@ -420,8 +420,12 @@ class UploadCalls(Protocol):
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def keep_blob(self, digest: Digest, user: str) -> int | None:
-        """Like ``blob_size_for``, but the expiry of the user's tasks does not end this grace period."""
+    def find_blobs(self, digests: Sequence[Digest], user: str, keep: bool) -> dict[Digest, int]:  # noqa: FBT001  # RPC arguments are positional
+        """Look up each blob as ``blob_size_for`` does, and return the sizes of those that the user has.
+
+        With ``keep``, the expiry of the user's tasks does not end these grace periods.
+        Raises TooLarge for more than 1,000 digests.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def allow_blob(self, digest: Digest, user: str) -> int | None:

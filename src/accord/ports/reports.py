@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Protocol
 
 import msgspec
@@ -195,6 +196,17 @@ class BlobCalls(Protocol):
         Grants ``user`` access, if given. Raises NotFound for an unknown upload. If ``expected`` is given
         and is not the digest, discards the bytes and raises Invalid.
         """
+
+    @rpc(callers=ALL_NODES, retry=always, visibility=VISIBLE)
+    def put_blobs(self, blobs: Sequence[bytes], user: str = "") -> None:
+        """Durably store at most 256 blobs of 1 MiB in total, and grant ``user`` access, if given.
+
+        Raises TooLarge for more. Raises StorageFull unless all fit into the user's quota and the disk.
+        """
+
+    @rpc(callers=ALL_NODES, retry=always, visibility=VISIBLE)
+    def read_blobs(self, digests: Sequence[Digest]) -> list[bytes]:
+        """Return the bytes of at most 256 blobs of 1 MiB in total. Raises TooLarge for more, or NotFound."""
 
     @rpc(callers=ALL_NODES, retry=always, visibility=VISIBLE)
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:

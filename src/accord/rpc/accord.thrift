@@ -741,8 +741,17 @@ service Judicator {
   /** Turn an upload into a blob that `user` ("": nobody) may use. `expected` is its digest, or "". */
   Blob commit_blob(1: string upload, 2: string user, 3: string expected) throws (1: Fault fault)
 
-  /** Keep a blob of `user` for a whole grace period, even if the tasks that use it expire. */
-  MaybeSize keep_blob(1: string digest, 2: string user) throws (1: Fault fault)
+  /** Store up to 256 blobs of 1 MiB in total, which `user` ("": nobody) may use. */
+  void put_blobs(1: list<binary> blobs, 2: string user) throws (1: Fault fault)
+
+  /** Read up to 256 blobs of 1 MiB in total. */
+  list<binary> read_blobs(1: list<string> digests) throws (1: Fault fault)
+
+  /**
+   * The sizes of those of up to 1,000 blobs that `user` may reference. With `keep`, they stay for a whole grace
+   * period, even if the tasks that use them expire.
+   */
+  map<string, i64> find_blobs(1: list<string> digests, 2: string user, 3: bool keep) throws (1: Fault fault)
 
   /** Allow a user to reference a blob in tasks. */
   MaybeSize allow_blob(1: string digest, 2: string user) throws (1: Fault fault)

@@ -42,6 +42,7 @@ _replace = msgspec.structs.replace
 _REPORT = remote_call_of(ReportCalls.report)
 _WRITE_BLOB = remote_call_of(BlobCalls.write_blob)
 _COMMIT_BLOB = remote_call_of(BlobCalls.commit_blob)
+_PUT_BLOBS = remote_call_of(BlobCalls.put_blobs)
 _UPLOAD_SIZE = remote_call_of(UploadCalls.upload_size)
 _PROBLEMS = remote_call_of(ClusterCalls.problems)
 _STATUS_CALLS = (_PROBLEMS, *map(remote_call_of, (ClusterCalls.judicators, ClusterCalls.servers)))
@@ -94,6 +95,7 @@ class ThriftChannel(Channel):
             _REPORT: self._report,
             _WRITE_BLOB: self._write_blob,
             _COMMIT_BLOB: self._commit_blob,
+            _PUT_BLOBS: self._put_blobs,
             _UPLOAD_SIZE: self._upload_size,
             **{call: partial(self._hedge, call) for call in _STATUS_CALLS},
         }
@@ -203,6 +205,10 @@ class ThriftChannel(Channel):
             tuple[Digest, int],
             self._call_with_failover(_COMMIT_BLOB, arguments, _MAX_HOLD_SECONDS, address)[1],
         )
+
+    def _put_blobs(self, blobs: Sequence[bytes], user: str) -> None:
+        """Store blobs. Like a commit, this may wait for a busy disk."""
+        self._call_with_failover(_PUT_BLOBS, (blobs, user), _MAX_HOLD_SECONDS)
 
     def _call_with_failover(
         self,

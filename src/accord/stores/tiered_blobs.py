@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from heapq import merge
 from io import BytesIO
 
@@ -148,11 +148,19 @@ class TieredBlobStore(BlobStore):
             self._remote.check_service()
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
-        sizes = [tier.allow(digest, user) for tier in self._tiers()]
-        return _first_size(reversed(sizes))
+        return self.allow_all([digest], user).get(digest)
+
+    def allow_all(self, digests: Sequence[Digest], user: UserName) -> dict[Digest, int]:
+        sizes: dict[Digest, int] = {}
+        for tier in self._tiers():
+            sizes |= tier.allow_all(digests, user)
+        return sizes
 
     def size_for(self, digest: Digest, user: UserName) -> int | None:
-        return _first_size(tier.size_for(digest, user) for tier in self._tiers())
+        return self.sizes_for([digest], user).get(digest)
+
+    def sizes_for(self, digests: Sequence[Digest], user: UserName) -> dict[Digest, int]:
+        return self._search_tiers(digests, lambda tier, missing: tier.sizes_for(missing, user))
 
     def size(self, digest: Digest) -> int | None:
         return _first_size(tier.size(digest) for tier in self._tiers())
@@ -161,7 +169,23 @@ class TieredBlobStore(BlobStore):
         return sorted({user for tier in self._tiers() for user in tier.users(digest)})
 
     def renew(self, digest: Digest) -> int | None:
-        return _first_size(tier.renew(digest) for tier in self._tiers())
+        return self.renew_all([digest]).get(digest)
+
+    def renew_all(self, digests: Sequence[Digest]) -> dict[Digest, int]:
+        return self._search_tiers(digests, lambda tier, missing: tier.renew_all(missing))
+
+    def _search_tiers(
+        self,
+        digests: Sequence[Digest],
+        find_sizes: Callable[[BlobStore, Sequence[Digest]], dict[Digest, int]],
+    ) -> dict[Digest, int]:
+        """Return the size of each blob in the first tier that has it."""
+        sizes: dict[Digest, int] = {}
+        for tier in self._tiers():
+            sizes |= find_sizes(tier, digests)
+            if not (digests := [digest for digest in digests if digest not in sizes]):
+                break
+        return sizes
 
     def _find_copy(self, digest: Digest, error: NotFound | Corrupt) -> BlobStore:
         """Return the bucket if it has a blob that could not be read locally. Otherwise raise ``error``."""

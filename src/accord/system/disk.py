@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 import os
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
@@ -18,6 +18,9 @@ from typing import IO
 import msgspec
 
 from accord.core.model.user import DiskSpace
+
+_MAX_SEPARATE_SYNCS = 32
+"""For more files, one flush of their whole file system is faster, although it also writes other data."""
 
 
 class DiskAmount(msgspec.Struct, frozen=True):
@@ -87,6 +90,28 @@ def sync_directory(path: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def sync_all(paths: Collection[Path], directory: Path) -> None:
+    """Make files and directories durable that are on the file system of ``directory``. Raises OSError.
+
+    Those that have been deleted are skipped.
+    """
+    if len(paths) > _MAX_SEPARATE_SYNCS:
+        from accord.system import syscalls  # only Linux has it, and clients use this module too
+
+        syscalls.sync_file_system(str(directory))
+        return
+
+    for path in paths:
+        try:
+            descriptor = os.open(path, os.O_RDONLY)
+        except FileNotFoundError:
+            continue
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
 
 
 def measure(where: Path | int) -> DiskSpace:

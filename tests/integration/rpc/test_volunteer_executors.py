@@ -233,6 +233,18 @@ def test_executor_upload_is_not_attributed_to_a_user(lab: Lab) -> None:
     assert lab.judicator.blob_size_for(digest, "alice") is None
 
 
+def test_groups_of_blobs_have_the_same_limits_as_single_ones(lab: Lab, private: Task) -> None:
+    lab.store.disk = DiskSpace(free=200 << 10, size=200 << 10)  # an eighth fits one file
+    client = lab.client("ada-pi", "ada")
+    with pytest.raises(Forbidden, match="no task that needs this file"):
+        client.read_blobs([content.digest for content in private.spec.contents])
+    with pytest.raises(Forbidden, match="executors of ada have reached"):
+        client.put_blobs([b"one", b"two"])
+
+    client.put_blobs([b"one"], "alice")
+    assert lab.judicator.blob_size_for(inline_content(b"one").digest, "alice") is None
+
+
 def test_volunteer_executor_count_and_info_size_are_limited(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,6 +17,7 @@ import pytest
 from accord.config import Settings
 from accord.core.model.errors import Corrupt, Invalid, Unavailable
 from accord.core.model.ids import Digest
+from accord.ports.blobs import SmallBlob
 from accord.stores import s3
 from accord.stores.bucket_owner import RENEW_OWNER_SECONDS, identify_place
 from accord.stores.checked_blobs import compute_crc, hash_blob
@@ -24,6 +25,7 @@ from accord.stores.factory import open_local_blobs
 from accord.stores.mongodb.blobs import GridFsBlobStore
 from accord.stores.sqlite import FileBlobStore
 from accord.stores.tiered_blobs import TieredBlobStore
+from accord.system import syscalls
 from accord.system.clock import SystemClock
 from tests.support.clock import FakeClock
 from tests.support.memory import MemoryBlobs, MemoryStore
@@ -107,6 +109,20 @@ class TestFileBlobs(DamageSuite):
     def overwrite_end(self, digest, data):
         path = self.directory / "blobs" / digest[:2] / digest[2:4] / digest
         path.write_bytes(path.read_bytes()[:-4] + data)
+
+    def test_many_blobs_share_one_flush_before_they_appear_and_one_after(self, monkeypatch):
+        blobs = [SmallBlob(b"%d" % number, [ANN]) for number in range(100)]
+        visible_at_flush = []
+
+        def flush(_: object) -> None:
+            visible_at_flush.append(len(self.blobs.scan("", 1000)))
+
+        monkeypatch.setattr(os, "fsync", flush)
+        monkeypatch.setattr(syscalls, "sync_file_system", flush)
+        self.blobs.put_all(blobs)
+        self.blobs.allow_all([digest_of(blob.data) for blob in blobs], BOB)
+
+        assert visible_at_flush == [0, 100, 100]
 
     def test_damaged_checksums_do_not_condemn_a_good_blob(self):
         data = os.urandom(MIB)

@@ -62,6 +62,28 @@ class BlobsSuite:
             is_shared = data in (b"small", b"new")
             assert self.blobs.users(digest_of(data)) == ([ANN, BOB] if is_shared else [ANN])
 
+    def test_calls_for_many_blobs_leave_out_missing_ones_and_those_of_others(self) -> None:
+        contents = [b"%d" % number for number in range(20)]
+        sizes = {digest_of(data): len(data) for data in contents}
+        wanted = [*sizes, digest_of(b"missing")]
+        self.blobs.put_all([SmallBlob(data, [ANN]) for data in contents])
+
+        assert self.blobs.renew_all(wanted) == self.blobs.sizes_for(wanted, ANN) == sizes
+        assert self.blobs.sizes_for(wanted, BOB) == {}
+        assert self.blobs.allow_all(wanted, BOB) == self.blobs.sizes_for(wanted, BOB) == sizes
+        assert self.blobs.allow_all([], BOB) == self.blobs.renew_all([]) == {}
+
+    def test_calls_for_many_blobs_renew_them(self) -> None:
+        renewed, found, allowed, unused = (self.blobs.put([bytes([n])], ANN)[0] for n in range(4))
+        self.clock.advance(2 * GRACE_SECONDS)
+
+        self.blobs.renew_all([renewed])
+        self.blobs.sizes_for([found], ANN)
+        self.blobs.allow_all([allowed], BOB)
+
+        cutoff = self.clock.now() - GRACE_SECONDS
+        assert self.blobs.remove([renewed, found, allowed, unused], cutoff) == {unused}
+
     # -- put and read --------------------------------------------------------------------
 
     def test_put_returns_digest_and_size(self) -> None:

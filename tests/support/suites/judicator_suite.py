@@ -1508,6 +1508,32 @@ class _Blobs:
         assert judicator.read_blob(digest, 4, 100) == b"two"
         assert judicator.read_blob(digest, 7, 100) == b""
 
+    def test_small_blobs_travel_together(self, judicator: Judicator) -> None:
+        blobs = [b"one", b"", b"three"]
+        digests = [Digest(hashlib.sha256(data).hexdigest()) for data in blobs]
+        missing = Digest("0" * 64)
+
+        judicator.put_blobs(blobs, "ann")
+
+        assert judicator.read_blobs(digests) == blobs
+        sizes = judicator.find_blobs([*digests, missing], "ann", keep=False)
+        assert sizes == dict(zip(digests, (3, 0, 5), strict=True))
+        assert judicator.find_blobs(digests, "bob", keep=False) == {}
+        with pytest.raises(NotFound):
+            judicator.read_blobs([*digests, missing])
+
+    def test_a_group_of_blobs_is_limited(self, judicator: Judicator) -> None:
+        small = self._upload(judicator, b"x")
+        large = self._upload(judicator, bytes(MIB))
+        for blobs in ([b""] * 257, [bytes(MIB), b"x"]):
+            with pytest.raises(TooLarge):
+                judicator.put_blobs(blobs)
+        for digests in ([small] * 257, [large, small]):
+            with pytest.raises(TooLarge):
+                judicator.read_blobs(digests)
+        with pytest.raises(TooLarge):
+            judicator.find_blobs([small] * 1001, "ann", keep=False)
+
     def test_an_empty_upload_is_a_blob_too(self, judicator: Judicator) -> None:
         judicator.write_blob("u", 0, b"")
         assert judicator.commit_blob("u")[1] == 0

@@ -428,8 +428,9 @@ class Examples:
     def release_uploads(self) -> None:
         self.client.release_uploads("alice", ["0" * 64])
 
-    def keep_blob(self) -> None:
-        assert self.client.keep_blob("0" * 64, "alice").size is None
+    def find_blobs(self) -> None:
+        digest = self.make_blob(b"twelve bytes").digest
+        assert self.client.find_blobs([digest, "0" * 64], "ann", True) == {digest: 12}
 
     def mark_evictable(self) -> None:
         assert self.client.mark_evictable("alice", [self.make_task()]) == []
@@ -784,6 +785,13 @@ class Examples:
     def read_blob(self) -> None:
         blob = self.make_blob(bytes(range(256)))
         assert self.client.read_blob(blob.digest, 250, 100) == bytes(range(250, 256))
+
+    def put_blobs(self) -> None:
+        self.client.put_blobs([b"\xff\0", b""], "ann")
+
+    def read_blobs(self) -> None:
+        digests = [self.make_blob(data).digest for data in (b"\xff\0", b"two")]
+        assert self.client.read_blobs(digests) == [b"\xff\0", b"two"]
 
     def blob_size(self) -> None:
         assert self.client.blob_size(self.make_blob(b"twelve bytes").digest).size == 12

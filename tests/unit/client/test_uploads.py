@@ -1,32 +1,58 @@
-"""An upload waits for storage only if the server says that waiting helps."""
+"""Many files are uploaded with few requests."""
 
-import io
-from functools import partial
+from __future__ import annotations
 
+from collections.abc import Iterator
+from pathlib import Path
+
+import flask
 import pytest
 
-from accord.client import StorageFull
-from accord.client.transport import Response, Transport
+from accord.apps.problems.authoring.local_client import make_local_client
+from accord.client import Client
+from accord.core.model.ids import Digest
+from tests.support.site import Site, open_site
 
 
-@pytest.mark.filterwarnings("ignore:An upload is waiting")
-@pytest.mark.parametrize(("document", "seconds"), [({}, 0), ({"retry_after": 3}, 360)])
-@pytest.mark.parametrize("is_inline", [False, True])
-def test_an_upload_outwaits_the_deletion_of_files_but_not_a_full_quota(
-    monkeypatch, document, seconds, is_inline
-):
-    def refuse(method, *_arguments):
-        if method == "HEAD":
-            return Response(404, {}, b"")
-        raise StorageFull("There is no room.", document=document)
+class Server:
+    """A gateway in this process, which records the method of each request."""
 
-    pauses: list[float] = []
-    transport = Transport("http://accord", None, 1)
-    monkeypatch.setattr(transport, "_request_once", refuse)
-    monkeypatch.setattr(transport, "sleep", pauses.append)
-    upload = partial(transport.upload, io.BytesIO(b"x"))
-    submit = partial(transport.request, "POST", "/api/v1/tasks", idempotent=True)
-    send = submit if is_inline else upload
-    with pytest.raises(StorageFull):
-        send()
-    assert sum(pauses) == seconds
+    def __init__(self, site: Site) -> None:
+        self.blobs = site.judicator.context.blobs
+        self.methods: list[str] = []
+        site.app.before_request(lambda: self.methods.append(flask.request.method))
+        with site.app.test_request_context(base_url="http://localhost:7000"):
+            self.client: Client = make_local_client()
+
+
+@pytest.fixture
+def server(tmp_path: Path) -> Iterator[Server]:
+    with open_site(tmp_path) as site:
+        yield Server(site)
+
+
+def test_small_files_share_requests_and_are_not_sent_again(server: Server) -> None:
+    files = [b"%d" % number for number in range(300)]
+
+    references = server.client.upload_all(files)
+
+    assert [b"".join(server.blobs.read(Digest(r["sha256"]))) for r in references] == files
+    assert len(server.methods) == 3
+    assert server.client.upload_all(files) == references
+    assert len(server.methods) == 4
+
+
+def test_files_of_any_size_arrive(server: Server, tmp_path: Path) -> None:
+    sizes = [2 << 20, 500_000, 500_001, 500_002, 0]
+    for size in sizes:
+        (tmp_path / str(size)).write_bytes(bytes(size))
+
+    references = server.client.upload_all(tmp_path / str(size) for size in sizes)
+
+    assert [server.blobs.size(Digest(r["sha256"])) for r in references] == sizes
+
+
+def test_a_task_with_too_many_bytes_for_a_request_takes_few(server: Server) -> None:
+    cases = [{"stdin": str(number).ljust(10_000)} for number in range(300)]
+    server.client.submit("", language="python", cases=cases)
+    assert len(server.methods) < 10

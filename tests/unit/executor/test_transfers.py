@@ -5,16 +5,16 @@ from __future__ import annotations
 import hashlib
 import io
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from accord.core.model.errors import Invalid, NoResponse
+from accord.core.model.errors import Corrupt, Invalid, NoResponse
 from accord.core.model.ids import Digest, RegistrationId
 from accord.core.model.replica import Phase
-from accord.core.model.result import Content
+from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import Case
 from accord.executor.cache.inputs import PacedBlobSource
 from accord.executor.jobs.outbox import Outbox
@@ -76,6 +76,15 @@ class NarrowLink(FaultyLink):
         self.carry(len(data))
         super().write_blob(upload, offset, data)
 
+    def put_blobs(self, blobs: Sequence[bytes]) -> None:
+        self.carry(sum(map(len, blobs)))
+        super().put_blobs(blobs)
+
+    def read_blobs(self, digests: Sequence[Digest]) -> list[bytes]:
+        blobs = super().read_blobs(digests)
+        self.carry(sum(map(len, blobs)))
+        return blobs
+
     def blob_size(self, digest: Digest) -> int | None:
         self.carry(0)
         return None
@@ -135,6 +144,42 @@ def test_an_upload_moves_to_another_judicator_if_its_own_is_gone(cluster: Virtua
     assert LinkToDyingJudicator(cluster.judicator, 1e5).send() == store_blob(cluster, DATA)
 
 
+def send_files(link: NarrowLink, directory: Path, contents: Mapping[Digest, bytes]) -> None:
+    for digest, data in contents.items():
+        (directory / digest).write_bytes(data)
+    sender = BlobSender(link, link.clock, FakeIds())  # type: ignore[arg-type]
+    sender.send_files({digest: directory / digest for digest in contents}, threading.Event(), 1)
+
+
+def make_files(count: int, size: int) -> dict[Digest, bytes]:
+    contents = (str(number).ljust(size).encode() for number in range(count))
+    return {inline_content(data).digest: data for data in contents}
+
+
+def test_small_outputs_share_calls(cluster: VirtualCluster, tmp_path: Path) -> None:
+    link = NarrowLink(cluster.judicator, 1e8)
+    files = make_files(300, 100)
+
+    send_files(link, tmp_path, files)
+
+    assert {*cluster.blobs.digests()} == files.keys()
+    assert len(link.sizes) == 2
+
+
+@pytest.mark.parametrize(("count", "size"), [(100, 10_000), (3, 400_000)])
+def test_no_group_is_too_large_for_a_slow_link(
+    cluster: VirtualCluster, tmp_path: Path, count: int, size: int
+) -> None:
+    files = make_files(count, size)
+    send_files(NarrowLink(cluster.judicator, 50_000), tmp_path, files)
+    assert {*cluster.blobs.digests()} == files.keys()
+
+
+def test_a_damaged_small_output_is_not_uploaded(cluster: VirtualCluster, tmp_path: Path) -> None:
+    with pytest.raises(Corrupt):
+        send_files(NarrowLink(cluster.judicator, 1e8), tmp_path, {Digest("0" * 64): b"damaged"})
+
+
 class GatheringLink(FaultyLink):
     """Lets transfers pass only once four are in flight."""
 
@@ -142,35 +187,30 @@ class GatheringLink(FaultyLink):
         super().__init__(judicator)
         self._barrier = threading.Barrier(4, timeout=TIMEOUT_SECONDS)
 
-    def read_blob(self, *arguments: Any) -> bytes:
+    def put_blobs(self, *arguments: Any) -> None:
         self._barrier.wait()
-        return super().read_blob(*arguments)
-
-    def write_blob(self, *arguments: Any) -> None:
-        self._barrier.wait()
-        super().write_blob(*arguments)
+        super().put_blobs(*arguments)
 
 
-@pytest.mark.parametrize(("task_count", "file_count"), [(4, 1), (1, 4)])
-def test_outputs_are_uploaded_at_once(
-    cluster: VirtualCluster, task_count: int, file_count: int
-) -> None:
-    files = {f"{number}.bin": bytes([number]) * 20_000 for number in range(file_count)}
+def test_outputs_of_several_tasks_are_uploaded_at_once(cluster: VirtualCluster) -> None:
+    files = {"out.bin": bytes(20_000)}
     link = GatheringLink(cluster.judicator)
     cluster.executor({"/bin/echo": ScriptedProgram(files=files)}, link=link)
-    for task_id in [cluster.add(spec=make_spec(outputs=("*.bin",))) for _ in range(task_count)]:
+    for task_id in [cluster.add(spec=make_spec(outputs=("*.bin",))) for _ in range(4)]:
         result = cluster.done(task_id).replicas[0].result
         assert result
         assert result.output_files.keys() == files.keys()
 
 
-def test_the_small_inputs_of_a_task_are_downloaded_at_once(cluster: VirtualCluster) -> None:
-    cases = tuple(Case(stdin=store_blob(cluster, bytes([n]) * 10_000)) for n in range(4))
-    cluster.executor({"cat": ScriptedProgram()}, link=GatheringLink(cluster.judicator))
+def test_the_small_inputs_of_a_task_are_downloaded_together(cluster: VirtualCluster) -> None:
+    cases = tuple(Case(stdin=store_blob(cluster, bytes([n]) * 1000)) for n in range(20))
+    link = NarrowLink(cluster.judicator, 1e8)
+    cluster.executor({"cat": ScriptedProgram()}, link=link)
     task = cluster.done(
         cluster.add(spec=make_spec(execute=make_step(command=("cat",)), cases=cases))
     )
     assert task.replicas[0].result
+    assert link.sizes == [20_000]
 
 
 def make_outbox(results: int) -> tuple[FakeClock, JobState, Outbox]:

@@ -28,6 +28,7 @@ def test_an_executor_may_make_no_call_but_those_of_its_work():
     assert allowed(NODES["executor"]) == {
         *("ping", "registered_judicators", "authority", "issue_certificate", "authenticate"),
         *("report", "read_input", "read_blob", "blob_size", "write_blob", "commit_blob"),
+        *("read_blobs", "put_blobs"),
     }
 
 

@@ -191,6 +191,10 @@ class DiskCache:
     def max_item_bytes(self) -> int:
         return max(0, self._max_bytes // _MAX_ITEM_DIVISOR - _CHECKSUM_BYTES)
 
+    def has(self, name: str) -> bool:
+        """Return whether there is such an item, without checking it."""
+        return (self._root / name).exists()
+
     def open(self, name: str) -> int | None:
         """Return a file descriptor that the caller must close, or None if the item is missing or corrupt."""
         try:

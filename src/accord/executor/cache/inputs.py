@@ -2,7 +2,7 @@
 
 Small inputs are embedded in the task. Larger ones are blobs. They come from the executor's disk cache or
 from the judicator. The executor's process downloads them into the cache, also for its workers. To save round
-trips, it requests several chunks of a large blob at once, and several of a task's small blobs.
+trips, it requests several chunks of a large blob at once, and a task's small blobs together.
 """
 
 from __future__ import annotations
@@ -18,16 +18,17 @@ from typing import NamedTuple, Protocol
 from cachetools import LRUCache
 
 from accord.core.grading.case_pack import PackReader
+from accord.core.model.blob_groups import group_small_blobs
 from accord.core.model.errors import AccordError, Corrupt, DamagedInput, Unavailable
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, TaskId
-from accord.core.model.result import Content, is_damaged
+from accord.core.model.result import Content, inline_content, is_damaged
 from accord.executor.cache.disk import CallGroup, DiskCache, read_fd_chunks
 from accord.executor.cache.segments import OpenSegments, Segment, find_range
 from accord.executor.link import MAX_CONCURRENT_CALLS, TransferWindow, run_ahead, run_concurrently
 from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock, IdGenerator
-from accord.ports.reports import InputReadCalls
+from accord.ports.reports import BlobCalls, InputReadCalls
 from accord.system.disk import write_all
 
 CHUNK_BYTES = 1 << 20
@@ -54,13 +55,19 @@ class BlobSource(Protocol):
 class PacedBlobSource:
     """Reads blobs from a judicator, in calls that are small enough for the link. Thread-safe."""
 
-    def __init__(self, judicator: BlobSource, clock: Clock) -> None:
+    def __init__(self, judicator: BlobCalls, clock: Clock) -> None:
         self._judicator = judicator
         self._window = TransferWindow(clock)
 
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
         with self._window.reserve(size) as allowed:
             return self._judicator.read_blob(digest, offset, min(size, allowed))
+
+    def read_first_blobs(self, blobs: Sequence[Content]) -> list[bytes]:
+        """Return the bytes of as many of a group's first blobs as the link allows, which may be none."""
+        with self._window.reserve_whole([blob.size for blob in blobs]) as count:
+            digests = [blob.digest for blob in blobs[:count]]
+            return self._judicator.read_blobs(digests) if digests else []
 
 
 class _OpenPack(NamedTuple):
@@ -73,6 +80,7 @@ class InputFetcher:
 
     Args:
         delegate: In a worker, the function that has the executor's process call ``cache_blobs``.
+        read_group: ``PacedBlobSource.read_first_blobs``, if the blobs come over a link.
     """
 
     def __init__(
@@ -83,7 +91,9 @@ class InputFetcher:
         clock: Clock,
         ids: IdGenerator,
         delegate: Callable[[Content], None] | None = None,
+        read_group: Callable[[Sequence[Content]], list[bytes]] | None = None,
     ) -> None:
+        self._read_group = read_group
         self._judicator = judicator
         self._delegate = delegate
         self._cache = cache
@@ -214,7 +224,25 @@ class InputFetcher:
                 if room < 0:
                     break
                 batch[content.digest] = content
-        run_concurrently(cache_blob, batch.values(), MAX_CONCURRENT_CALLS)
+
+        missing = [
+            content for content in batch.values() if not self._cache.has(_name_item(content))
+        ]
+        run_concurrently(self._cache_group, group_small_blobs(missing), MAX_CONCURRENT_CALLS)
+        # What remains is large, or its group has failed.
+        rest = [c for c in missing if c is needed or not self._cache.has(_name_item(c))]
+        run_concurrently(cache_blob, rest, MAX_CONCURRENT_CALLS)
+
+    def _cache_group(self, blobs: Sequence[Content]) -> None:
+        """Try to cache small blobs with few calls. After an error, the remaining ones stay uncached."""
+        if self._read_group is None or len(blobs) == 1:
+            return
+        with suppress(AccordError):  # a download of its own finds out which blob has caused it
+            while blobs and (parts := self._read_group(blobs)):
+                for blob, data in zip(blobs, parts, strict=False):
+                    if inline_content(data).digest == blob.digest:
+                        self._cache.add(_name_item(blob), iter([data]), blob.digest)
+                blobs = blobs[len(parts) :]
 
     def download(self, content: Content, stop: threading.Event) -> Iterator[bytes]:
         """Yield the bytes of a blob or a segment from the judicator, without adding them to the cache."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import os
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
@@ -13,7 +12,6 @@ from accord.core.model.ids import Digest
 from accord.core.model.replica import Phase
 from accord.core.model.result import EMPTY_CONTENT, Content, StepResult
 from accord.executor.cache.disk import read_fd_chunks
-from accord.executor.link import run_concurrently
 from accord.executor.run.context import Run
 from accord.executor.spool import OutputCapture
 from accord.system import disk
@@ -21,8 +19,6 @@ from accord.system import disk
 STREAM_NAMES = ("stdout", "stderr")
 COMPILE_PREFIX = "compile_"
 """The prefix of the names of the compile step's streams."""
-_SYNC_THREADS = 16
-"""Concurrent calls of fsync share the flushes of the disk."""
 
 ContentReader = Callable[[Content], Iterator[bytes]]
 
@@ -82,7 +78,7 @@ class Outputs:
     def sync_files(self, contents: Iterable[Content]) -> None:
         """Make files from ``write_file`` durable. Raises OSError."""
         paths = {self.blob_paths[content.digest] for content in contents if content.inline is None}
-        run_concurrently(_sync_file, paths, _SYNC_THREADS)
+        disk.sync_all(paths, self._run.directory)
 
     def write_file(self, name: str, chunks: Iterable[bytes]) -> Content:
         """Write a file, and return its digest and size. ``sync_files`` makes it durable. Raises OSError."""
@@ -118,11 +114,6 @@ class Outputs:
             path.unlink(missing_ok=True)
         self.streams.clear()
         self.blob_paths.clear()
-
-
-def _sync_file(path: Path) -> None:
-    with path.open("rb", buffering=0) as file:
-        os.fsync(file.fileno())
 
 
 def _ignore_output() -> None:

@@ -17,11 +17,13 @@ from pydantic import BaseModel, ConfigDict, Field
 from werkzeug.exceptions import BadRequest
 from werkzeug.http import parse_content_range_header
 
+from accord.core.model.blob_groups import MAX_GROUP_BLOBS, MAX_LOOKUP_BLOBS, check_group_size
 from accord.core.model.errors import Corrupt, Invalid, NotFound, Unavailable
 from accord.core.model.ids import Digest, UserName
-from accord.core.model.result import Content
+from accord.core.model.result import Content, inline_content
 from accord.core.model.user import MAX_EVICTABLE_IDS, Role
 from accord.gateway.api.files import BINARY_RESPONSES, Download, download_response
+from accord.gateway.api.intake.contents import decode_base64
 from accord.gateway.api.responses import API_PREFIX, json_response
 from accord.gateway.http.auth import current_caller, current_services, make_token_check
 from accord.gateway.http.errors import api_blueprint, error_response
@@ -36,6 +38,8 @@ _MAX_COMMIT_ATTEMPTS = 10
 """How often storing an uploaded blob is attempted. Each attempt lasts up to a minute, and a large
 blob may need longer.
 """
+
+_Sha256 = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]
 
 api = api_blueprint("blobs", "Blobs", f"{API_PREFIX}/blobs")
 
@@ -61,7 +65,7 @@ class UploadQuery(NoQuery):
 
     temporary: bool = Field(
         default=False,
-        description="For PUT and HEAD: the blob may be deleted as soon as its tasks have expired.",
+        description="For uploads and lookups: the blob may be deleted as soon as its tasks have expired.",
     )
 
 
@@ -70,9 +74,37 @@ class ReleasedBlobs(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    sha256: list[Annotated[str, Field(pattern="^[0-9a-f]{64}$")]] = Field(
-        max_length=MAX_EVICTABLE_IDS, description="Their digests."
+    sha256: list[_Sha256] = Field(max_length=MAX_EVICTABLE_IDS, description="Their digests.")
+
+
+class WantedBlobs(BaseModel):
+    """Blobs that you are about to use."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    sha256: list[_Sha256] = Field(max_length=MAX_LOOKUP_BLOBS, description="Their digests.")
+
+
+class MissingBlobs(BaseModel):
+    """The blobs that you must upload."""
+
+    missing: list[str] = Field(description="Their digests.")
+
+
+class SmallBlobs(BaseModel):
+    """Small blobs to upload together."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    base64: list[str] = Field(
+        max_length=MAX_GROUP_BLOBS, description="Their contents, of at most 1 MiB in total."
     )
+
+
+class StoredBlobs(BaseModel):
+    """The blobs of an upload."""
+
+    items: list[BlobOut] = Field(description="In the order of the request.")
 
 
 _PUT_OPENAPI: dict[str, Any] = {
@@ -105,7 +137,7 @@ def get(path: BlobPath, query: UploadQuery) -> Response:
     if request.method == "HEAD" and not query.temporary:  # it takes the place of an upload
         if caller.admin:
             judicator.allow_blob(digest, caller.user)
-        size = judicator.keep_blob(digest, caller.user)
+        size = judicator.find_blobs([digest], caller.user, keep=True).get(digest)
     elif caller.admin:
         size = judicator.blob_size(digest)
     else:
@@ -164,8 +196,39 @@ def put(path: BlobPath, query: UploadQuery) -> Response:
 
         blob = upload.commit()
         if not query.temporary:
-            services.judicator.keep_blob(digest, caller.user)
+            services.judicator.find_blobs([digest], caller.user, keep=True)
         return json_response(BlobOut(sha256=digest, size=blob.size), 201)
+
+
+@api.post("/find", responses={200: MissingBlobs}, operation_id="find_blobs")
+def find(body: WantedBlobs, query: UploadQuery) -> Response:
+    """Return which of up to 1,000 blobs you have not uploaded. The others are kept as if you just had."""
+    caller = current_caller()
+    caller.require_role(Role.SUBMITTER)
+    services = current_services()
+    digests = [*map(Digest, dict.fromkeys(body.sha256))]
+
+    with services.acquire_request_slot(caller.user):
+        sizes = services.judicator.find_blobs(digests, caller.user, keep=not query.temporary)
+    return json_response(MissingBlobs(missing=[d for d in digests if d not in sizes]))
+
+
+@api.post("/upload", responses={201: StoredBlobs}, operation_id="upload_blobs")
+def upload_all(body: SmallBlobs, query: UploadQuery) -> Response:
+    """Upload up to 256 small blobs with one request. Each is kept as after a PUT."""
+    caller = current_caller()
+    caller.require_role(Role.SUBMITTER)
+    services = current_services()
+    blobs = [decode_base64(text, f"base64.{index}") for index, text in enumerate(body.base64)]
+    check_group_size(len(blobs), sum(map(len, blobs)))
+    contents = [*map(inline_content, blobs)]
+
+    with services.acquire_request_slot(caller.user):
+        services.judicator.put_blobs(blobs, caller.user)
+        if not query.temporary:
+            services.judicator.find_blobs([c.digest for c in contents], caller.user, keep=True)
+    items = [BlobOut(sha256=content.digest, size=content.size) for content in contents]
+    return json_response(StoredBlobs(items=items), 201)
 
 
 @api.post("/release", responses={204: None}, operation_id="release_uploads")

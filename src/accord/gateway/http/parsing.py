@@ -44,7 +44,7 @@ _LARGE_BODY_KEY = "accord.large_body"
 NDJSON_TYPE = "application/x-ndjson"
 """The media type of JSON lines. Such bodies are streamed, and have no size limit."""
 BLOBS_PATH = "/api/v1/blobs/"
-"""Uploads below this path are streamed, and have no size limit."""
+"""A PUT below this path is streamed, and has no size limit."""
 MAX_LINE_BYTES = 1 << 20
 """The size limit for one line of an NDJSON body."""
 _DRAIN_TIMEOUT_SECONDS = 10.0
@@ -373,7 +373,8 @@ def restore_query(environ: Environ) -> None:
 def _max_body_bytes(environ: Environ, configured_max: float) -> float:
     """Return the size limit for this request's body: infinity if the body is streamed."""
     media_type = environ.get("CONTENT_TYPE", "").partition(";")[0].strip().lower()
-    if media_type == NDJSON_TYPE or environ.get("PATH_INFO", "").startswith(BLOBS_PATH):
+    is_blob_path = environ.get("PATH_INFO", "").startswith(BLOBS_PATH)
+    if media_type == NDJSON_TYPE or (is_blob_path and environ.get("REQUEST_METHOD") == "PUT"):
         return math.inf
     return (
         configured_max

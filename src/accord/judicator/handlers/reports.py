@@ -50,7 +50,7 @@ from accord.judicator.loop.runner import SchedulerLoop
 from accord.judicator.records.contents import inline_bytes, offload_large_outputs
 from accord.judicator.records.dependency_files import attach_dependency_files
 from accord.judicator.records.result_blobs import has_result_blobs
-from accord.judicator.records.slow_checks import MAX_PROMPT_BLOBS, SlowChecks, map_blobs
+from accord.judicator.records.slow_checks import MAX_PROMPT_BLOBS, SlowChecks
 from accord.judicator.scheduler.messages import Disconnect, HandleReport, ReplicaKey
 from accord.judicator.scheduler.registration import validate_hello
 from accord.judicator.scheduler.tasks import LOAD_PAGE_SIZE, MAX_RESULT_METADATA_BYTES
@@ -263,9 +263,9 @@ class ReportHandler(ReportCalls):
                 return f"{item.size} bytes do not match the digest {item.digest}"
 
         blobs = _list_blobs(result)
-        sizes = map_blobs(self._blobs.renew, [blob.digest for blob in blobs])
-        for blob, size in zip(blobs, sizes, strict=True):
-            if size != blob.size:
+        sizes = self._blobs.renew_all([blob.digest for blob in blobs]) if blobs else {}
+        for blob in blobs:
+            if sizes.get(blob.digest) != blob.size:
                 return f"there is no blob {blob.digest} of {blob.size} bytes"
         return ""
 

@@ -4,6 +4,7 @@ for one task are in ``task_reader``.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
@@ -157,17 +158,21 @@ class TaskFactory:
         self._validate_spec(new_task)
         self._dependencies.validate(new_task)
         checked_blobs = set() if checked_blobs is None else checked_blobs
+        unchecked: defaultdict[UserName, dict[str, Content]] = defaultdict(dict)
         for field, content in contents_in(unbind(new_task.spec)):
             owner = owner_of_content(new_task, field)
             if content.inline is None and (content, owner) not in checked_blobs:
-                self._check_blob_exists(field, content, owner)
-                checked_blobs.add((content, owner))
+                unchecked[owner][field] = content
+
+        for owner, blobs in unchecked.items():
+            self._check_blobs_exist(blobs, owner)
+            checked_blobs.update((content, owner) for content in blobs.values())
 
     def validate_tables(self, axes: Sequence[Axis], user: UserName) -> None:
         """Check that the user has uploaded the parameter tables. Raises NotFound or Invalid."""
         for axis in axes:
-            if isinstance(axis, TableAxis):
-                self._check_blob_exists("csv", axis.rows, user)
+            if isinstance(axis, TableAxis) and axis.rows.inline is None:
+                self._check_blobs_exist({"csv": axis.rows}, user)
 
     def _validate_spec(self, new_task: NewTask) -> None:
         check_task(new_task, self._max_limits, network=self._policy.network_allowed)
@@ -190,18 +195,18 @@ class TaskFactory:
             )
         assimilator.check(assimilation.options)
 
-    def _check_blob_exists(self, field: str, content: Content, user: UserName) -> None:
-        if content.inline is not None:
-            return
-        size = self._blobs.size_for(content.digest, user)
-        if size is None:
-            raise NotFound(
-                f"{field} names blob {content.digest}, which does not exist. Upload it first.",
-                field=field,
-                digest=content.digest,
-            )
-        if size != content.size:
-            raise Invalid(f"{field} has {size} bytes, not {content.size}.", field=field)
+    def _check_blobs_exist(self, blobs: Mapping[str, Content], user: UserName) -> None:
+        """Raise NotFound or Invalid unless the user has these blobs, which are given by field."""
+        sizes = self._blobs.sizes_for([content.digest for content in blobs.values()], user)
+        for field, content in blobs.items():
+            if (size := sizes.get(content.digest)) is None:
+                raise NotFound(
+                    f"{field} names blob {content.digest}, which does not exist. Upload it first.",
+                    field=field,
+                    digest=content.digest,
+                )
+            if size != content.size:
+                raise Invalid(f"{field} has {size} bytes, not {content.size}.", field=field)
 
     def _validate_at_index(
         self, new_task: NewTask, index: int | None, checked_blobs: set[tuple[Content, UserName]]

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
 from accord.core.lifecycle.batch import Batch, batch_blobs
 from accord.core.lifecycle.blobs import BlobRecord, record_access, record_expiry, record_promise
 from accord.core.model.ids import Digest, UserName
+from accord.core.model.result import inline_content
 from accord.core.model.task import Task, referenced_blobs
 from accord.core.model.user import NO_USER, find_payer
 from accord.judicator.records.versioned import cas_attempts
-from accord.ports.blobs import BlobStore
+from accord.ports.blobs import BlobStore, SmallBlob
 from accord.ports.store import BlobIndex, Store
 
 RECORDS_PER_WRITE = 200
@@ -46,10 +47,24 @@ class BlobLedger(BlobStore):
         """
         return self._note(digest, user, size, self._store.now())
 
-    def promise_grace_period(self, digest: Digest, user: UserName) -> int | None:
-        """Like ``size_for``, but begin a grace period that the expiry of tasks does not end."""
+    def find_for_client(
+        self, digests: Sequence[Digest], user: UserName, *, is_promised: bool
+    ) -> dict[Digest, int]:
+        """Like ``sizes_for``, but begin grace periods. The expiry of tasks does not end promised ones."""
         now = self._store.now()
-        return self._note(digest, user, self._blobs.size_for(digest, user), now, now)
+        sizes = self._blobs.sizes_for(digests, user)
+        return self._note_all(sizes, user, now, now if is_promised else 0.0)
+
+    def _note_all(
+        self,
+        sizes: dict[Digest, int],
+        user: UserName,
+        touched_at: float = 0.0,
+        promised_at: float = 0.0,
+    ) -> dict[Digest, int]:
+        for digest, size in sizes.items():
+            self._note(digest, user, size, touched_at, promised_at)
+        return sizes
 
     def _note(
         self,
@@ -96,14 +111,30 @@ class BlobLedger(BlobStore):
         self.begin_grace_period(digest, user or NO_USER, size)
         return digest, size
 
+    def put_all(self, blobs: Sequence[SmallBlob]) -> None:
+        self._blobs.put_all(blobs)
+        for blob in blobs:
+            content = inline_content(blob.data)
+            for user in blob.users or [NO_USER]:
+                self.begin_grace_period(content.digest, user, content.size)
+
     def allow(self, digest: Digest, user: UserName) -> int | None:
         return self._note(digest, user, self._blobs.allow(digest, user))
+
+    def allow_all(self, digests: Sequence[Digest], user: UserName) -> dict[Digest, int]:
+        return self._note_all(self._blobs.allow_all(digests, user), user)
 
     def size_for(self, digest: Digest, user: UserName) -> int | None:
         return self._note(digest, user, self._blobs.size_for(digest, user))
 
+    def sizes_for(self, digests: Sequence[Digest], user: UserName) -> dict[Digest, int]:
+        return self._note_all(self._blobs.sizes_for(digests, user), user)
+
     def renew(self, digest: Digest) -> int | None:
         return self._blobs.renew(digest)
+
+    def renew_all(self, digests: Sequence[Digest]) -> dict[Digest, int]:
+        return self._blobs.renew_all(digests)
 
     def users(self, digest: Digest) -> list[UserName]:
         return self._blobs.users(digest)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -14,7 +14,7 @@ from accord.core.model.task import (
     Task,
     input_contents,
 )
-from accord.ports.blobs import BlobStore
+from accord.ports.blobs import BlobStore, SmallBlob
 
 
 def inline_bytes(contents: Sequence[Content]) -> int:
@@ -34,16 +34,16 @@ def offload_large_outputs(result: Result, task: Task, blobs: BlobStore) -> Resul
 
     earlier = [c for replica in task.replicas if replica.result for c in replica.result.contents()]
     excess = inline_bytes((*input_contents(task), *earlier, *streams)) - MAX_INLINE_TOTAL_BYTES
-    offloaded: dict[Digest, Content] = {}
+    moved = []
     for content in sorted(streams, key=lambda c: c.size, reverse=True):
         if excess <= 0 and content.size <= MAX_INLINE_STREAM_BYTES:
             break
-        if content.digest not in offloaded:
-            offloaded[content.digest] = offload_content(content, blobs)
+        moved.append(content)
         excess -= content.size
-
-    if not offloaded:
+    if not moved:
         return result
+
+    offloaded = offload_contents(moved, blobs)
     return msgspec.structs.replace(
         result,
         compile=_replace_step_outputs(result.compile, offloaded),
@@ -52,12 +52,12 @@ def offload_large_outputs(result: Result, task: Task, blobs: BlobStore) -> Resul
     )
 
 
-def offload_content(content: Content, blobs: BlobStore) -> Content:
-    """Store inline content as a blob and return the reference. Other content is returned unchanged."""
-    if not content.inline:
-        return content
-    digest, size = blobs.put([content.inline])
-    return Content(digest=digest, size=size)
+def offload_contents(contents: Iterable[Content], blobs: BlobStore) -> dict[Digest, Content]:
+    """Store the inline ones among these contents as blobs, and return the references to those, by digest."""
+    inline = {content: content.inline for content in contents if content.inline}
+    if inline:
+        blobs.put_all([SmallBlob(data, ()) for data in inline.values()])
+    return {content.digest: msgspec.structs.replace(content, inline=None) for content in inline}
 
 
 def _replace_step_outputs(

@@ -25,7 +25,7 @@ from accord.core.model.ids import Digest, UserName
 from accord.core.model.result import Content
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES, DependencyOutcome, SharedFiles, Task
-from accord.judicator.records.contents import inline_bytes, offload_content
+from accord.judicator.records.contents import inline_bytes, offload_contents
 from accord.judicator.records.versioned import update_value
 from accord.ports.blobs import BlobStore
 from accord.ports.store import KeyValue, KeyValueStore, Store, ValueReferences
@@ -79,7 +79,8 @@ def _offload_large_contents(
 ) -> Mapping[str, Content]:
     if inline_bytes(tuple(files.values())) <= MAX_INLINE_STREAM_BYTES:
         return files
-    return {path: offload_content(content, blobs) for path, content in files.items()}
+    offloaded = offload_contents(files.values(), blobs)
+    return {path: offloaded.get(content.digest, content) for path, content in files.items()}
 
 
 def attach_dependency_files(task: Task, store: KeyValueStore) -> Task:

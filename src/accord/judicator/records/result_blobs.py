@@ -13,7 +13,6 @@ from accord.core.model.result import Content
 from accord.core.model.task import Task
 from accord.core.model.user import name_hidden_account
 from accord.core.model.volunteers import confirmed_part
-from accord.judicator.records.slow_checks import map_blobs
 from accord.judicator.records.storage_quota import StorageQuota
 from accord.ports.blobs import BlobStore
 
@@ -44,14 +43,14 @@ class ResultBlobs:
                 for content in dict.fromkeys(_find_new_blobs(before, after))
                 if (after.id, content.digest) not in self._granted
             ]
+        if not blobs:
+            return
 
-        def grant_blob(content: Content) -> None:
-            self._blobs.allow(content.digest, holder)
-            with self._lock:
+        self._blobs.allow_all([content.digest for content in blobs], holder)
+        with self._lock:
+            for content in blobs:
                 self._storage.record_result(after.user, content.digest, content.size)
                 self._granted[after.id, content.digest] = None
-
-        map_blobs(grant_blob, blobs)
 
 
 def has_result_blobs(task: Task) -> bool:

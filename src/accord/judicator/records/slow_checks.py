@@ -1,13 +1,14 @@
 """Checks of results with so many blobs that they would outlast the report that delivers them.
 
-Each blob costs a few durable writes. An executor whose report takes too long counts as lost, so such a check
-runs in a thread of its own. The result stays unacknowledged meanwhile, and the executor keeps sending it.
+In a bucket, each blob costs a few durable writes. An executor whose report takes too long counts as lost, so
+such a check runs in a thread of its own. The result stays unacknowledged meanwhile, and the executor keeps
+sending it.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable
 from concurrent import futures
 
 from cachetools import TTLCache
@@ -17,19 +18,9 @@ from accord.system.clock import call_in_thread
 
 MAX_PROMPT_BLOBS = 64
 """A result with up to this many blobs is checked within its report."""
-_WRITER_THREADS = 16
-"""Concurrent writes share the flushes of the disk, or the round trips to the database."""
 _MAX_RUNNING_CHECKS = 2
 _MAX_KNOWN_CHECKS = 64
 _UNCLAIMED_TTL_SECONDS = 1800.0
-
-
-def map_blobs[Item, T](function: Callable[[Item], T], items: Sequence[Item]) -> list[T]:
-    """Call a function that writes to the blob store for each item, concurrently if there are many."""
-    if len(items) <= MAX_PROMPT_BLOBS:
-        return [function(item) for item in items]
-    with futures.ThreadPoolExecutor(_WRITER_THREADS, "blob-writer") as pool:
-        return list(pool.map(function, items))
 
 
 class SlowChecks[T]:

@@ -23,8 +23,10 @@ from cachetools import LRUCache
 from accord.config import JudicatorSettings
 from accord.core.cluster.node_identity import EXECUTOR, PUBLIC_ROLE
 from accord.core.model import ids
+from accord.core.model.blob_groups import MAX_GROUP_BYTES, MAX_LOOKUP_BLOBS, check_group_size
 from accord.core.model.errors import DiskFull, Invalid, NotFound, StorageFull, TooLarge, Unavailable
 from accord.core.model.ids import Digest, UserName
+from accord.core.model.result import inline_content
 from accord.core.model.task import NewTask
 from accord.core.model.units import format_size
 from accord.core.model.user import (
@@ -41,6 +43,7 @@ from accord.core.model.user import (
     strip_account_suffix,
 )
 from accord.judicator.records.blob_ledger import BlobLedger
+from accord.ports.blobs import SmallBlob
 from accord.ports.clock import Clock
 from accord.ports.judicator import StorageCalls, UploadCalls
 from accord.ports.reports import MAX_UPLOAD_LEAD_BYTES, BlobCalls
@@ -546,12 +549,46 @@ class UploadSpool(UploadCalls, BlobCalls):
                 raise NotFound("There is no such upload. Start it again.")
             return self._committed[name]
 
-    def blob_size_for(self, digest: Digest, user: str) -> int | None:
-        size = self._blobs.size_for(digest, UserName(user)) if user else None
-        return self._blobs.begin_grace_period(digest, UserName(user), size)
+    def put_blobs(self, blobs: Sequence[bytes], user: str = "") -> None:
+        check_group_size(len(blobs), sum(map(len, blobs)))
+        contents = {inline_content(data): data for data in blobs}
+        payer = find_payer(UserName(user))
+        # One call must not add hundreds of files to a quota that has room for one.
+        charged_bytes = sum(max(content.size, MIN_CHARGED_FILE_BYTES) for content in contents)
+        users = [UserName(user)] if user else []
 
-    def keep_blob(self, digest: Digest, user: str) -> int | None:
-        return self._blobs.promise_grace_period(digest, UserName(user)) if user else None
+        try:
+            self._storage.check_deletion_backlog(payer)
+            self._storage.check_capacity(payer, charged_bytes)
+            self._blobs.put_all([SmallBlob(data, users) for data in contents.values()])
+        except DiskFull:
+            self._storage.record_shortage()
+            raise
+
+        for content in contents:
+            self._storage.record_disk_write(content.size)
+            self._storage.record_blob(UserName(user), content.digest, content.size)
+
+    def read_blobs(self, digests: Sequence[Digest]) -> list[bytes]:
+        blobs = []
+        total_bytes = 0
+        for digest in digests:
+            # One byte more than fits shows that the blob is too large.
+            max_bytes = MAX_GROUP_BYTES - total_bytes + 1
+            blobs.append(b"".join(self._blobs.read(ids.parse_digest(digest), 0, max_bytes)))
+            total_bytes += len(blobs[-1])
+            check_group_size(len(digests), total_bytes)
+        return blobs
+
+    def blob_size_for(self, digest: Digest, user: str) -> int | None:
+        return self.find_blobs([digest], user, keep=False).get(digest)
+
+    def find_blobs(self, digests: Sequence[Digest], user: str, keep: bool) -> dict[Digest, int]:  # noqa: FBT001  # RPC arguments are positional
+        if len(digests) > MAX_LOOKUP_BLOBS:
+            raise TooLarge(f"At most {MAX_LOOKUP_BLOBS:,} blobs are looked up at once. Send fewer.")
+        if not user:
+            return {}
+        return self._blobs.find_for_client(digests, UserName(user), is_promised=keep)
 
     def allow_blob(self, digest: Digest, user: str) -> int | None:
         size = self._blobs.allow(digest, UserName(user))

@@ -115,34 +115,55 @@ class GridFsBlobStore(CheckedBlobStore):
 
     def _try_renew(self, digest: Digest, user: UserName | None) -> bool:
         """If the blob exists, reset its age, grant the user access and return True."""
+        return self._renew([digest], user) == 1
+
+    def _renew(self, digests: Sequence[Digest], user: UserName | None) -> int:
+        """Reset the age of blobs, and grant the user access. Return how many of them exist."""
         change: Document = {"$max": {"touched_at": self._time.now()}}
         if user:
             change["$addToSet"] = {"users": user}
-        result = self._database.write(lambda: self._files.update_one({"_id": digest}, change))
-        return result.matched_count == 1
+
+        # Unlike ``update_many``, these are retried after a failover.
+        updates = [UpdateOne({"_id": digest}, change) for digest in digests]
+        result = self._database.write(lambda: self._files.bulk_write(updates, ordered=False))
+        return result.matched_count
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
-        size = self.size(digest)
-        return size if self._try_renew(digest, user) else None
+        return self.allow_all([digest], user).get(digest)
+
+    def allow_all(self, digests: Sequence[Digest], user: UserName) -> dict[Digest, int]:
+        if digests:
+            self._renew([*map(ids.parse_digest, digests)], user)
+        return _list_sizes(self._find_files(digests, {"users": user}))
 
     def size_for(self, digest: Digest, user: UserName) -> int | None:
-        query = {"_id": ids.parse_digest(digest), "users": user}
-        file = self._database.read(
-            lambda: self._files.find_one(query, {"length": 1, "touched_at": 1, "checksums": 1})
-        )
-        if file is None or not self._is_intact(digest, _blob_info(file)):
-            return None
-        if file["touched_at"] < self._time.now() - RENEW_INTERVAL_SECONDS:
-            return self.allow(digest, user)
-        return int(file["length"])
+        return self.sizes_for([digest], user).get(digest)
+
+    def sizes_for(self, digests: Sequence[Digest], user: UserName) -> dict[Digest, int]:
+        condition = {"users": user}
+        files = self._find_files(digests, condition)
+        intact = [file for file in files if self._is_intact(file["_id"], _blob_info(file))]
+        return self._renew_stale(intact, condition)
 
     def renew(self, digest: Digest) -> int | None:
-        query = {"_id": ids.parse_digest(digest)}
-        file = self._database.read(lambda: self._files.find_one(query, ["length", "touched_at"]))
-        if file is None:
-            return None
-        is_recent = file["touched_at"] >= self._time.now() - RENEW_INTERVAL_SECONDS
-        return int(file["length"]) if is_recent or self._try_renew(digest, None) else None
+        return self.renew_all([digest]).get(digest)
+
+    def renew_all(self, digests: Sequence[Digest]) -> dict[Digest, int]:
+        return self._renew_stale(self._find_files(digests, {}), {})
+
+    def _renew_stale(self, files: Sequence[Document], condition: Document) -> dict[Digest, int]:
+        """Renew those of these files that need it. Return the sizes of all that still meet ``condition``."""
+        cutoff = self._time.now() - RENEW_INTERVAL_SECONDS
+        sizes = _list_sizes(file for file in files if file["touched_at"] >= cutoff)
+        if stale := [file["_id"] for file in files if file["_id"] not in sizes]:
+            self._renew(stale, None)
+            sizes |= _list_sizes(self._find_files(stale, condition))
+        return sizes
+
+    def _find_files(self, digests: Sequence[Digest], condition: Document) -> list[Document]:
+        query = {"_id": {"$in": [*map(ids.parse_digest, digests)]}, **condition}
+        fields = ["length", "touched_at", "checksums"]
+        return self._database.read(lambda: list(self._files.find(query, fields)))
 
     def users(self, digest: Digest) -> list[UserName]:
         query = {"_id": ids.parse_digest(digest)}
@@ -274,6 +295,10 @@ class GridFsBlobStore(CheckedBlobStore):
             return digests
 
         return self._database.transact(work)
+
+
+def _list_sizes(files: Iterable[Document]) -> dict[Digest, int]:
+    return {file["_id"]: int(file["length"]) for file in files}
 
 
 def _blob_info(file: Document) -> BlobInfo:

@@ -2,7 +2,7 @@
 
 A blob is stored at ``ab/cd/DIGEST``. An empty grant file ``DIGEST.USER`` beside it lets that user
 reference it, and a blob over 512 KiB has a checksum for each block of that size in
-``checksums/DIGEST``. Blobs are written to ``tmp/``, fsynced and then renamed. A put locks its
+``checksums/DIGEST``. Blobs are written to ``tmp/``, synced and then renamed. A put locks its
 temporary file, so that garbage collection can tell it from one left by a crash. Renaming, renewing
 and deleting a blob require the file ``lock``.
 """
@@ -13,26 +13,35 @@ import errno
 import fcntl
 import os
 import tempfile
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from itertools import islice
+from itertools import batched, islice
 from pathlib import Path
+from typing import NamedTuple
 
 from accord.core.model import ids
 from accord.core.model.errors import DiskFull, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import strip_account_suffix
-from accord.ports.blobs import RENEW_INTERVAL_SECONDS
+from accord.ports.blobs import RENEW_INTERVAL_SECONDS, SmallBlob
 from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore, hash_blob
 from accord.system import disk
-from accord.system.disk import sync_directory
+
+_MAX_OPEN_TEMP_FILES = 128
+
+
+class _NewBlob(NamedTuple):
+    temporary: Path
+    digest: Digest
+    info: BlobInfo
+    users: Sequence[UserName]
 
 
 def find_blob_file(root: Path, digest: Digest) -> Path:
     """Return the path that a blob has in the store under ``root``, whether or not it exists."""
     name = ids.parse_digest(digest)  # validation also prevents path traversal
-    return root / name[:2] / name[2:4] / name
+    return root / f"{name[:2]}/{name[2:4]}/{name}"
 
 
 class FileBlobStore(CheckedBlobStore):
@@ -52,93 +61,121 @@ class FileBlobStore(CheckedBlobStore):
     def put(
         self, chunks: Iterable[bytes], user: UserName | None = None, expected: Digest | None = None
     ) -> tuple[Digest, int]:
+        with self._create_temp_file() as (temporary, descriptor):
+            digest, info = hash_blob(chunks, partial(_write_all, descriptor))
+            ids.check_digest(digest, expected)
+            self._publish([_NewBlob(temporary, digest, info, [user] if user else [])])
+        return digest, info.size
+
+    def put_all(self, blobs: Sequence[SmallBlob]) -> None:
+        for group in batched(blobs, _MAX_OPEN_TEMP_FILES):
+            with ExitStack() as stack:
+                new_blobs = []
+                for blob in group:
+                    temporary, descriptor = stack.enter_context(self._create_temp_file())
+                    digest, info = hash_blob([blob.data], partial(_write_all, descriptor))
+                    new_blobs.append(_NewBlob(temporary, digest, info, blob.users))
+                self._publish(new_blobs)
+
+    @contextmanager
+    def _create_temp_file(self) -> Iterator[tuple[Path, int]]:
+        """Provide the path and the descriptor of a locked file, which is deleted unless it is renamed."""
         with _translate_os_errors():
             descriptor, name = tempfile.mkstemp(dir=self._temp_dir)
         temporary = Path(name)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
-            digest, info = hash_blob(chunks, partial(_write_all, descriptor))
-            ids.check_digest(digest, expected)
-            with _translate_os_errors():
-                self._publish(temporary, descriptor, digest, info, user)
+            yield temporary, descriptor
         finally:
             temporary.unlink(missing_ok=True)
             os.close(descriptor)
-        return digest, info.size
 
-    def _publish(
-        self,
-        temporary: Path,
-        descriptor: int,
-        digest: Digest,
-        info: BlobInfo,
-        user: UserName | None,
-    ) -> None:
-        """Move the temporary file into place. It replaces an existing blob, which may be damaged."""
-        path = self._path(digest)
-        os.fsync(descriptor)  # slow, so do it before taking the lock
-        if not path.exists():
-            self._make_directory(path.parent)
-        with self._lock():
-            self._touch(descriptor)
-            temporary.rename(path)
-            if user:
-                _grant_path(path, user).touch()
-        os.fsync(descriptor)  # its new time
-        sync_directory(path.parent)
-        with suppress(Unavailable):  # the first read computes the checksums
-            self._save_checksums(digest, info)
+    def _publish(self, blobs: Sequence[_NewBlob]) -> None:
+        """Move temporary files into place, durably. They replace existing blobs, which may be damaged."""
+        paths = [self._path(blob.digest) for blob in blobs]
+        with _translate_os_errors():
+            # The bytes must be durable first, or a crash could leave a torn file in place of a good one.
+            changed = [blob.temporary for blob in blobs]
+            for path in paths:
+                if not path.exists():
+                    path.parent.parent.mkdir(exist_ok=True, mode=0o700)
+                    path.parent.mkdir(exist_ok=True, mode=0o700)
+                    changed += (path.parent.parent, self._root)
+            self._sync(changed)
+
+            with self._lock():
+                for blob, path in zip(blobs, paths, strict=True):
+                    self._touch(blob.temporary)
+                    blob.temporary.rename(path)
+                    for user in blob.users:
+                        _grant_path(path, user).touch()
+            self._sync([*paths, *(path.parent for path in paths)])
+
+        for blob in blobs:
+            with suppress(Unavailable):  # the first read computes the checksums
+                self._save_checksums(blob.digest, blob.info)
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
-        path = self._path(digest)
-        with _translate_os_errors():
-            if not self._renew(path, user):
-                return None
-            sync_directory(path.parent)
-        return self.size(digest)
+        return self.allow_all([digest], user).get(digest)
+
+    def allow_all(self, digests: Sequence[Digest], user: UserName) -> dict[Digest, int]:
+        return self._find_sizes(self._renew(digests, user))
 
     def size_for(self, digest: Digest, user: UserName) -> int | None:
-        path = self._path(digest)
-        if not (
-            _grant_path(path, user).exists() and self._is_intact(digest, self._load_info(digest))
-        ):
-            return None
-        size = self.renew(digest)
-        # The blob may have been removed and stored again since the first look.
-        return size if _grant_path(path, user).exists() else None
+        return self.sizes_for([digest], user).get(digest)
+
+    def sizes_for(self, digests: Sequence[Digest], user: UserName) -> dict[Digest, int]:
+        grants = {digest: _grant_path(self._path(digest), user) for digest in digests}
+        usable = [
+            digest
+            for digest, grant in grants.items()
+            if grant.exists() and self._is_intact(digest, self._load_info(digest))
+        ]
+        sizes = self.renew_all(usable)
+        # A blob may have been removed and stored again since the first look.
+        return {digest: size for digest, size in sizes.items() if grants[digest].exists()}
 
     def renew(self, digest: Digest) -> int | None:
-        path = self._path(digest)
-        if _is_older(path, _nanoseconds(self._now() - RENEW_INTERVAL_SECONDS)):
-            with _translate_os_errors():
-                self._renew(path)
-        return self.size(digest)
+        return self.renew_all([digest]).get(digest)
+
+    def renew_all(self, digests: Sequence[Digest]) -> dict[Digest, int]:
+        cutoff_ns = _nanoseconds(self._now() - RENEW_INTERVAL_SECONDS)
+        if stale := [digest for digest in digests if _is_older(self._path(digest), cutoff_ns)]:
+            self._renew(stale)
+        return self._find_sizes(digests)
 
     def users(self, digest: Digest) -> list[UserName]:
         return sorted(UserName(p.name[len(digest) + 1 :]) for p in _grant_paths(self._path(digest)))
 
-    def _renew(self, path: Path, user: UserName | None = None) -> bool:
-        """Renew a blob durably, and grant ``user`` access. Return False if there is no such blob."""
-        with ExitStack() as stack:
-            with self._lock():
-                if not path.exists():
-                    return False
-                descriptor = os.open(path, os.O_RDONLY)
-                stack.callback(os.close, descriptor)
-                self._touch(descriptor)
-                if user:
-                    _grant_path(path, user).touch()
-            os.fsync(descriptor)  # slow, so do it after releasing the lock
-        return True
+    def _renew(self, digests: Sequence[Digest], user: UserName | None = None) -> list[Digest]:
+        """Renew blobs durably, and grant ``user`` access. Return those that exist."""
+        renewed = []
+        changed = []
+        with _translate_os_errors():
+            for digest in digests:
+                path = self._path(digest)
+                with self._lock():  # for each blob, so that other calls get their turns
+                    if not path.exists():
+                        continue
+                    self._touch(path)
+                    changed.append(path)
+                    if user:
+                        _grant_path(path, user).touch()
+                        changed.append(path.parent)
+                renewed.append(digest)
+            self._sync(changed)
+        return renewed
 
-    def _touch(self, descriptor: int) -> None:
+    def _find_sizes(self, digests: Iterable[Digest]) -> dict[Digest, int]:
+        return {digest: size for digest in digests if (size := self.size(digest)) is not None}
+
+    def _touch(self, path: Path) -> None:
         now = _nanoseconds(self._now())
-        os.utime(descriptor, ns=(now, now))
+        os.utime(path, ns=(now, now))
 
-    def _make_directory(self, path: Path) -> None:
-        path.mkdir(parents=True, exist_ok=True, mode=0o700)
-        sync_directory(path.parent)
-        sync_directory(self._root)
+    def _sync(self, paths: Iterable[Path]) -> None:
+        """Make changes durable. That is slow, so the lock must not be held."""
+        disk.sync_all(dict.fromkeys(paths), self._root)
 
     def _load_info(self, digest: Digest) -> BlobInfo | None:
         if (size := self.size(digest)) is None:

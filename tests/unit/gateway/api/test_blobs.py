@@ -55,6 +55,40 @@ def test_a_blob_may_be_larger_than_a_request(site: Site) -> None:
     assert put(site, ann, b"", blob_url(b"")).json["size"] == 0
 
 
+def test_small_blobs_are_uploaded_and_found_together(site: Site) -> None:
+    ann, bob = (site.token(name, Role.SUBMITTER) for name in ("ann", "bob"))
+    one, two, other = (blob_url(data)[-64:] for data in (b"one", b"two", b"other"))
+
+    stored = site.call("POST", "/api/v1/blobs/upload", token=ann, json={"base64": ["b25l", "dHdv"]})
+
+    assert stored.json == {"items": [{"sha256": one, "size": 3}, {"sha256": two, "size": 3}]}
+    for token, missing in ((ann, [other]), (bob, [one, two, other])):
+        wanted = {"sha256": [one, two, other]}
+        found = site.call("POST", "/api/v1/blobs/find", token=token, json=wanted)
+        assert found.json == {"missing": missing}
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "status"),
+    [
+        ("upload", {"base64": ["!"]}, 422),
+        ("upload", {"base64": [""] * 257}, 422),
+        ("find", {"sha256": ["0" * 64] * 1001}, 422),
+        ("release", {"sha256": ["0" * (1 << 20)]}, 413),
+    ],
+)
+def test_a_request_about_many_blobs_is_limited(site: Site, path, body, status) -> None:
+    ann = site.token("ann", Role.SUBMITTER)
+    assert site.call("POST", f"/api/v1/blobs/{path}", token=ann, json=body).status_code == status
+
+
+@pytest.mark.parametrize(("path", "field"), [("upload", "base64"), ("find", "sha256")])
+def test_only_submitters_store_or_keep_many_blobs(site: Site, path, field) -> None:
+    token = site.token("ann", Role.READER)
+    response = site.call("POST", f"/api/v1/blobs/{path}", token=token, json={field: []})
+    assert response.status_code == 403
+
+
 def test_digest_mismatch_is_rejected(site: Site) -> None:
     ann = site.token("ann", Role.SUBMITTER)
     response = put(site, ann, b"wrong")

@@ -27,6 +27,7 @@ from accord.gateway.api.intake.task import TaskParser
 from accord.gateway.api.intake.uploaded_cases import MAX_CASE_LIST_BYTES, UploadedCases
 from accord.gateway.api.intake.uploads import parse_cases_json
 from accord.gateway.api.responses import load_case_pack
+from accord.ports.judicator import Judicator
 from accord.system.clock import SystemIds
 from tests.support.builders import make_result
 from tests.support.site import Site
@@ -176,6 +177,30 @@ def test_tasks_name_one_blob_however_many_their_list_refers_to(site, intake):
 
     assert [len(blob_contents(task.spec)) for task in tasks] == [1, 1]
     assert intake.lists_read == 1
+
+
+class CountingCalls:
+    """Passes calls on to a judicator, and counts them."""
+
+    def __init__(self, judicator: Judicator) -> None:
+        self._judicator = judicator
+        self.count = 0
+
+    def __getattr__(self, name: str) -> Any:
+        self.count += 1
+        return getattr(self._judicator, name)
+
+
+def test_small_blobs_of_a_request_take_few_calls(site):
+    calls = CountingCalls(site.judicator)
+    blobs = PendingBlobs(calls, SystemIds(), LOCAL_USER, ThreadSharing())
+    parser = TaskParser(site.settings, blobs, LOCAL_USER, admin=False)
+    stored = [{"stdin": upload(site, b"%d" % number)} for number in range(500)]
+    sent = [{"stdin": str(number).ljust(9000)} for number in range(50)]
+
+    blobs.send([parser.parse({**PROGRAM, "cases": cases}) for cases in (stored, sent)])
+
+    assert calls.count < 10
 
 
 def test_large_blobs_of_a_short_list_are_not_copied(site, intake, monkeypatch):

@@ -303,7 +303,7 @@ def test_only_a_promised_upload_outlasts_the_expiry_of_its_task(tmp_path, end, i
 
     blob = world.upload()
     if is_promised:
-        assert judicator.keep_blob(blob.digest, ADA) == SIZE
+        assert judicator.find_blobs([blob.digest], ADA, keep=True) == {blob.digest: SIZE}
     if end == "batch":
         batch = judicator.create_batch(NewBatch(user=ADA, source=BatchSource.LIST, ttl=5))
         judicator.extend_batch(batch.id, 0, [make_task_request(user=ADA, data=blob)], True)
@@ -323,7 +323,7 @@ def test_only_a_promised_upload_outlasts_the_expiry_of_its_task(tmp_path, end, i
 
 def test_the_users_own_deletion_ends_a_promise(world: World) -> None:
     blob = world.upload()
-    world.judicator.keep_blob(blob.digest, ADA)
+    world.judicator.find_blobs([blob.digest], ADA, keep=True)
     world.use(blob, ttl=5)
     world.wait(60)
     world.judicator.purge(world.use(blob, ttl=3600).id)
@@ -333,7 +333,7 @@ def test_the_users_own_deletion_ends_a_promise(world: World) -> None:
 
 def test_releasing_uploads_ends_only_the_users_own_grace_periods(world: World) -> None:
     blobs = [world.upload(user, b"%d" % n) for n, user in enumerate((ADA, ADA, ADA, BOB, ""))]
-    world.judicator.keep_blob(blobs[0].digest, ADA)
+    world.judicator.find_blobs([blobs[0].digest], ADA, keep=True)
     world.use(blobs[1])
     world.upload(BOB, b"2")
     world.clock.advance(1)

@@ -77,6 +77,17 @@ def test_a_file_that_is_sent_again_and_again_counts_once(world: JudicatorHarness
         world.judicator.write_blob(f"user/{ADA}/third", 0, b"z" * 20 * KIB)
 
 
+def test_each_blob_of_a_group_counts_toward_the_quota(world: JudicatorHarness) -> None:
+    with pytest.raises(StorageFull):
+        world.judicator.put_blobs([b"1", b"2", b"3", b"4", b"5"], ADA)
+    assert [*world.judicator.context.blobs.digests()] == []
+
+    world.judicator.put_blobs([b"1", b"2", b"3"], ADA)
+    assert world.judicator.storage(ADA).users[0].files == 3 * 16 * KIB
+    world.pass_time(7)
+    assert world.judicator.storage(ADA).users[0].files == 3 * 16 * KIB
+
+
 def test_an_administrator_gives_a_user_another_limit(world: JudicatorHarness) -> None:
     world.store.put_user(User(name=ADA, storage=KIB))
     world.pass_time(7)

@@ -200,7 +200,8 @@ def _resolve_files(
         inline[path] = text
     if missing := {path.resolve() for path in files if path not in inline} - uploads.keys():
         report(f"Uploading {len(missing)} files that the server may not have")
-        uploads |= {path: client.upload(path) for path in sorted(missing)}
+        paths = sorted(missing)
+        uploads.update(zip(paths, client.upload_all(paths), strict=True))
 
     def resolve(value: Any) -> Any:
         if isinstance(value, Path):

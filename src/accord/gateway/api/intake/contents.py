@@ -13,8 +13,9 @@ import stat
 import struct
 import tempfile
 import zipfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import batched
 from typing import IO, Any, Protocol, TypeGuard, cast
 
 import msgspec
@@ -23,6 +24,7 @@ from cachetools import LRUCache
 from accord.config import SandboxSettings
 from accord.core.lifecycle.admission import check_path, check_paths, normalize_path
 from accord.core.model import ids
+from accord.core.model.blob_groups import MAX_LOOKUP_BLOBS, group_small_blobs, is_small
 from accord.core.model.errors import Invalid, NotFound, TooLarge, Unavailable
 from accord.core.model.ids import MAX_NAME_CHARS, Digest, UserName
 from accord.core.model.installations import Installations
@@ -30,7 +32,7 @@ from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import Environment, Environments
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES, MAX_INLINE_TOTAL_BYTES, NewTask
 from accord.core.model.units import format_size
-from accord.gateway.api.intake.stored_blobs import StoredBlob
+from accord.gateway.api.intake.stored_blobs import SmallBlobReader, StoredBlob
 from accord.ports.clock import IdGenerator
 
 _CHUNK_BYTES = 1 << 20
@@ -41,13 +43,20 @@ for results.
 _MAX_UPLOAD_ATTEMPTS = 3
 _MAX_SENT_DIGESTS = 1024
 """How many uploaded blobs one request remembers, to avoid sending them twice."""
+_MAX_REFERENCE_DEPTH = 8
+"""No valid request has a content that is nested more deeply."""
 
 
 class ContentCalls(Protocol):
     """The calls to the judicator that this module needs."""
 
     def blob_size_for(self, digest: Digest, user: UserName, /) -> int | None: ...
+    def find_blobs(
+        self, digests: Sequence[Digest], user: UserName, /, *, keep: bool
+    ) -> dict[Digest, int]: ...
     def allow_blob(self, digest: Digest, user: UserName, /) -> int | None: ...
+    def put_blobs(self, blobs: Sequence[bytes], user: UserName, /) -> object: ...
+    def read_blobs(self, digests: Sequence[Digest], /) -> list[bytes]: ...
     def read_blob(self, digest: Digest, offset: int, size: int, /) -> bytes: ...
     def write_blob(self, upload: str, offset: int, data: bytes, /) -> object: ...
     def commit_blob(self, upload: str, user: UserName, /) -> object: ...
@@ -133,9 +142,16 @@ class PendingBlobs:
         user's.
         """
         digest = ids.parse_digest(sha256 if isinstance(sha256, str) else "")
-        size = None if self._admin else self._judicator.blob_size_for(digest, self._sender)
-        if self._admin or (size is not None and self._sender != self._user):
+        if self._sender == self._user:
+            # A grant is a durable write, so it is made only if it is missing.
+            size = self._judicator.blob_size_for(digest, self._user)
+            if size is None and self._admin:
+                size = self._judicator.allow_blob(digest, self._user)
+        elif self._admin or self._judicator.blob_size_for(digest, self._sender) is not None:
             size = self._judicator.allow_blob(digest, self._user)
+        else:
+            size = None
+
         if size is None:
             raise NotFound(
                 f"You have no blob {digest}. Upload it first: PUT /api/v1/blobs/{digest}",
@@ -143,6 +159,21 @@ class PendingBlobs:
                 digest=digest,
             )
         return Content(digest=digest, size=size)
+
+    def find_own(self, digests: Iterable[Digest]) -> dict[Digest, int]:
+        """Return the sizes of those blobs that need no ``resolve_digest``, because the user has them.
+
+        The search ends early if blobs are missing, so that a request with wrong digests is refused quickly.
+        """
+        sizes: dict[Digest, int] = {}
+        if self._sender != self._user:
+            return sizes
+        for page in batched(digests, MAX_LOOKUP_BLOBS):
+            found = self._judicator.find_blobs(page, self._user, keep=False)
+            sizes |= found
+            if len(found) < len(page):
+                break
+        return sizes
 
     def environment(self, name: object) -> Environment:
         """Return the user's environment with this name. Raises NotFound or Invalid."""
@@ -200,6 +231,12 @@ class PendingBlobs:
                 offset += len(chunk)
                 yield chunk
 
+    def make_reader(self, contents: Iterable[Content]) -> Callable[[Content], Iterable[bytes]]:
+        """Return a function like ``read`` that fetches small blobs together, if called in this order."""
+        stored = (c for c in contents if c.inline is None and c.digest not in self._unsent)
+        small = SmallBlobReader(stored, self._judicator.read_blobs)
+        return lambda blob: [small.read(blob)] if blob in small else self.read(blob)
+
     def open_stored(self, blob: Content) -> StoredBlob:
         """Return a reader for ranges of a blob that the judicator has."""
 
@@ -211,16 +248,23 @@ class PendingBlobs:
 
     def send(self, tasks: Iterable[NewTask]) -> None:
         """Upload the queued blobs that these tasks need. Raises the judicator's errors."""
-        for task in tasks:
-            self.send_contents(task.spec.contents)
+        self.send_contents(content for task in tasks for content in task.spec.contents)
 
     def send_contents(self, contents: Iterable[Content]) -> None:
         """Upload those of ``contents`` that are queued. Raises the judicator's errors."""
-        for blob in contents:
-            if blob.digest in self._unsent:
+        queued = {blob.digest: blob for blob in contents if blob.digest in self._unsent}
+        for group in group_small_blobs(queued.values()):
+            self._judicator.put_blobs([*map(self.read_unsent, group)], self._user)
+            self._mark_sent(group)
+        for blob in queued.values():
+            if not is_small(blob):
                 self._upload_with_retries(*self._unsent[blob.digest])
-                del self._unsent[blob.digest]
-                self._sent[blob.digest] = None
+                self._mark_sent([blob])
+
+    def _mark_sent(self, blobs: Iterable[Content]) -> None:
+        for blob in blobs:
+            del self._unsent[blob.digest]
+            self._sent[blob.digest] = None
 
     def _upload_with_retries(self, stream: IO[bytes], start: int) -> None:
         """Upload a blob. If a judicator fails midway, start over with another."""
@@ -258,8 +302,13 @@ class ContentLoader:
         self._blobs = blobs
         self._caps = caps
         self._inline_bytes = 0
+        self._known_sizes: dict[Digest, int] = {}
         self.archives: dict[str, list[str]] = {}
         """The file paths in each submitted zip, by field."""
+
+    def look_up_references(self, document: object) -> None:
+        """Look up the blobs that a request refers to together, so that ``load`` needs no call for each."""
+        self._known_sizes |= self._blobs.find_own(dict.fromkeys(_find_references(document)))
 
     def load(self, value: object, path: str) -> Content:
         """Convert a string, base64 bytes, a blob's digest or a file part to a content.
@@ -269,7 +318,11 @@ class ContentLoader:
         if isinstance(value, Content):
             return value if value.inline is None else self.load_stream(io.BytesIO(value.inline))
         if is_blob_reference(value):
+            digest = Digest(str(value["sha256"]))
+            if digest in self._known_sizes:
+                return Content(digest=digest, size=self._known_sizes[digest])
             return self._blobs.resolve_digest(value["sha256"], path)
+
         stream = _open_value(value, path)
         if path == "data" or path.endswith("source.zip"):
             self.archives[path] = self._blobs.sharing.run_in_thread(
@@ -313,13 +366,28 @@ def _open_value(value: object, path: str) -> IO[bytes]:
             "uploaded blob.",
             field=path,
         )
+    return io.BytesIO(decode_base64(text, f"{path}.base64"))
+
+
+def decode_base64(text: str, field: str) -> bytes:
+    """Return the bytes of a request's field. Whitespace is ignored. Raises Invalid."""
     try:
-        return io.BytesIO(base64.b64decode("".join(text.split()), validate=True))
+        return base64.b64decode("".join(text.split()), validate=True)
     except ValueError as error:
         raise Invalid(
-            f"{path}.base64 is not valid base64. Encode the bytes as in RFC 4648.",
-            field=f"{path}.base64",
+            f"{field} is not valid base64. Encode the bytes as in RFC 4648.", field=field
         ) from error
+
+
+def _find_references(value: object, depth: int = 0) -> Iterator[Digest]:
+    """Yield the well-formed digests that a part of a request refers to."""
+    if is_blob_reference(value):
+        if isinstance(digest := value["sha256"], str) and ids.is_digest(digest):
+            yield Digest(digest)
+    elif isinstance(value, dict | list) and depth < _MAX_REFERENCE_DEPTH:
+        for child in value.values() if isinstance(value, dict) else value:
+            if isinstance(child, dict | list):
+                yield from _find_references(child, depth + 1)
 
 
 # -- archives --------------------------------------------------------------------------------

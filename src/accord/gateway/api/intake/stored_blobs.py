@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 
+from accord.core.model.blob_groups import group_small_blobs
+from accord.core.model.ids import Digest
 from accord.core.model.result import Content
 
 _BLOCK_BYTES = 1 << 20
@@ -38,3 +40,30 @@ class StoredBlob:
         while chunk := self.read_range(len(data), _BLOCK_BYTES):
             data += chunk
         return bytes(data)
+
+
+class SmallBlobReader:
+    """Reads the small ones of ``blobs`` in groups, and keeps the last group.
+
+    ``read_blobs`` fetches a group. Reading the blobs in their order fetches each group once.
+    """
+
+    def __init__(
+        self, blobs: Iterable[Content], read_blobs: Callable[[Sequence[Digest]], list[bytes]]
+    ) -> None:
+        self._read_blobs = read_blobs
+        self._groups: dict[Digest, list[Digest]] = {}
+        for group in group_small_blobs(dict.fromkeys(blobs)):
+            digests = [blob.digest for blob in group]
+            self._groups |= dict.fromkeys(digests, digests)
+        self._fetched: dict[Digest, bytes] = {}
+
+    def __contains__(self, blob: Content) -> bool:
+        return blob.digest in self._groups
+
+    def read(self, blob: Content) -> bytes:
+        """Return the bytes of one of its blobs. Raises NotFound or Corrupt, for any blob of the group."""
+        if blob.digest not in self._fetched:
+            group = self._groups[blob.digest]
+            self._fetched = dict(zip(group, self._read_blobs(group), strict=True))
+        return self._fetched[blob.digest]

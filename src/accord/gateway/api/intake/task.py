@@ -72,6 +72,7 @@ from accord.core.model.spec import (
     Redundancy,
     Spec,
     Submission,
+    contents_in,
 )
 from accord.core.model.task import NewTask, Task
 from accord.gateway.api.intake.contents import ContentLoader, FilePart, PendingBlobs, is_content
@@ -327,7 +328,8 @@ class TaskParser:
         if earlier and earlier.reader.tests == test_set and self.blobs.is_stored(earlier.blob):
             return make_pack_ref(test_set, earlier.blob)
 
-        read = earlier.reader.chunks if earlier else self.blobs.read
+        contents = (content for _, content in contents_in(test_set))
+        read = earlier.reader.chunks if earlier else self.blobs.make_reader(contents)
         with tempfile.SpooledTemporaryFile(_SPOOL_MEMORY_BYTES) as file:
             for index, chunk in enumerate(encode_pack(test_set, read)):
                 file.write(chunk)
@@ -340,6 +342,7 @@ class TaskParser:
 
     def _to_submission(self, document: Document, *, lax: bool) -> Submission:
         loader = ContentLoader(self.blobs, self._settings.sandbox)
+        loader.look_up_references(document)
         submission = convert_document(document, Submission, loader.load, lax=lax)
         presets = PRESETS
         if submission.language and submission.language not in PRESETS:

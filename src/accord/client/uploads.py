@@ -1,0 +1,96 @@
+"""Uploads many files with few requests: only those that the server lacks, and small ones together."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import io
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import IO, TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from accord.client.transport import Transport
+
+# These are the gateway's limits.
+_MAX_LOOKUP_FILES = 1000
+_MAX_GROUP_FILES = 256
+_MAX_GROUP_BYTES = 1 << 20
+_MAX_SMALL_FILE_BYTES = _MAX_GROUP_BYTES // 2
+
+_STORE_SECONDS = 60.0
+"""How long a busy server may take to store a group. It extends the timeout."""
+
+
+def upload_all(http: Transport, files: Sequence[bytes | Path], *, temporary: bool) -> list[str]:
+    """Upload the files that the server lacks, and return the SHA-256 of each file.
+
+    Raises an AccordClientError, and OSError if a file cannot be read.
+    """
+    digests = [*map(_hash_file, files)]
+    by_digest = dict(zip(digests, files, strict=True))
+    params = {"temporary": True} if temporary else None
+
+    small = {}
+    for digest in _find_missing(http, list(by_digest), params):
+        file = by_digest[digest]
+        if _measure_file(file) <= _MAX_SMALL_FILE_BYTES:
+            small[digest] = file
+        else:
+            with _open_file(file) as stream:
+                http.upload(stream, digest, temporary=temporary)
+
+    for group in _read_groups(small):
+        document = {"base64": [base64.b64encode(data).decode() for data in group]}
+        http.request(
+            "POST",
+            "/api/v1/blobs/upload",
+            idempotent=True,
+            extra_time=_STORE_SECONDS,
+            json=document,
+            params=params,
+        )
+    return digests
+
+
+def _find_missing(
+    http: Transport, digests: Sequence[str], params: Mapping[str, bool] | None
+) -> Iterator[str]:
+    for start in range(0, len(digests), _MAX_LOOKUP_FILES):
+        document = {"sha256": digests[start : start + _MAX_LOOKUP_FILES]}
+        path = "/api/v1/blobs/find"
+        yield from http.json("POST", path, idempotent=True, json=document, params=params)["missing"]
+
+
+def _read_groups(files: Mapping[str, bytes | Path]) -> Iterator[list[bytes]]:
+    """Yield the contents of small files, which are given by digest, in groups that fit into a request."""
+    group: list[bytes] = []
+    group_bytes = 0
+    for digest, file in files.items():
+        data = file if isinstance(file, bytes) else file.read_bytes()
+        if isinstance(file, Path) and _hash_file(data) != digest:
+            raise OSError(f"{file} has changed during its upload. Try again.")
+
+        if len(group) == _MAX_GROUP_FILES or group_bytes + len(data) > _MAX_GROUP_BYTES:
+            yield group
+            group = []
+            group_bytes = 0
+        group.append(data)
+        group_bytes += len(data)
+    if group:
+        yield group
+
+
+def _hash_file(file: bytes | Path) -> str:
+    if isinstance(file, bytes):
+        return hashlib.sha256(file).hexdigest()
+    with file.open("rb") as stream:
+        return hashlib.file_digest(stream, "sha256").hexdigest()
+
+
+def _measure_file(file: bytes | Path) -> int:
+    return len(file) if isinstance(file, bytes) else file.stat().st_size
+
+
+def _open_file(file: bytes | Path) -> IO[bytes]:
+    return io.BytesIO(file) if isinstance(file, bytes) else file.open("rb")
