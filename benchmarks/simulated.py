@@ -105,15 +105,15 @@ class SimulatedExecutor:
         self._info = describe_executor(name, slots)
         self._report(hello=self._info, held_replicas=())
 
-    def claim(self, free_slots: int) -> Sequence[AssignedReplica]:
-        """Ask for work, and return the assignments."""
-        return self._report(vacant=free_slots).assign
+    def claim(self, free_slots: int, wait: float = 0.0) -> Sequence[AssignedReplica]:
+        """Ask for work, wait up to ``wait`` seconds for some, and return the assignments."""
+        return self._report(vacant=free_slots, wait=wait).assign
 
-    def finish(self, assignments: Sequence[AssignedReplica]) -> None:
+    def finish(self, assignments: Sequence[AssignedReplica], result: Result = RESULT) -> None:
         """Report assignments as done."""
         completions = tuple(
             FinishedReplica(
-                task=a.task.id, number=a.number, registration=a.registration, end=RESULT
+                task=a.task.id, number=a.number, registration=a.registration, end=result
             )
             for a in assignments
         )
