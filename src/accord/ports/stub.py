@@ -39,8 +39,12 @@ class Stub:
 
 def _make_forwarder(call: RemoteCall) -> Callable[..., Any]:
     signature = inspect.signature(call.method)
+    argument_count = len(signature.parameters) - 1
 
     def forward(stub: Stub, /, *args: Any, **kwargs: Any) -> Any:
+        if len(args) == argument_count and not kwargs:  # the usual case, and binding is slow
+            return stub.channel.send(call, args)
+
         # A channel takes every argument by position, including those with a default.
         bound = signature.bind(stub, *args, **kwargs)
         bound.apply_defaults()

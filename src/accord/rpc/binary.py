@@ -90,6 +90,7 @@ class ThriftReader:
         max_string_bytes: int = MAX_STRING_BYTES,
     ) -> None:
         self._data = data
+        self._size = len(data)
         self._offset = 0
         self._elements_left = max_elements
         self._max_string_bytes = max_string_bytes
@@ -107,30 +108,27 @@ class ThriftReader:
             if error.limit:
                 raise TooLarge(f"{error.path}: {error}", limit=error.limit) from error
             raise Invalid(f"{error.path}: {error}", field=error.path) from error
-        if self._offset != len(self._data):
-            raise MalformedMessage(f"{len(self._data) - self._offset} bytes too many")
+        if self._offset != self._size:
+            raise MalformedMessage(f"{self._size - self._offset} bytes too many")
         return value
 
     def read(self, size: int) -> bytes:
         """Return the next ``size`` bytes. thriftpy2 reads through this method."""
-        return self._data[self._advance(size) : self._offset]
+        start = self._offset
+        end = start + size
+        if not start <= end <= self._size:
+            raise MalformedMessage("a length beyond the end of the message")
+        self._offset = end
+        return self._data[start:end]
 
     def read_string(self, max_bytes: int | None) -> bytes:
         """Return the next string. Raises BadValue above ``max_bytes``, by default the string limit."""
-        size = protocol.read_val(self, TType.I32)
+        size = protocol.unpack_i32(self.read(4))
         limit = max_bytes or self._max_string_bytes
-        start = self._advance(size)
-        if size > limit:
+        # A length beyond the end is malformed instead, which ``read`` reports.
+        if limit < size <= self._size - self._offset:
             raise BadValue(f"It has {size} bytes; at most {limit} are allowed.", limit)
-        return self._data[start : self._offset]
-
-    def _advance(self, size: int) -> int:
-        """Move past ``size`` bytes, and return where they start."""
-        start = self._offset
-        if not 0 <= size <= len(self._data) - start:
-            raise MalformedMessage("a length beyond the end of the message")
-        self._offset += size
-        return start
+        return self.read(size)
 
     def consume_elements(self, count: int) -> None:
         """Count elements that are about to be read. Raises TooLarge if the message has too many."""
@@ -157,7 +155,7 @@ class ThriftReader:
         if type_id in _NUMBER_TYPES:
             protocol.read_val(self, type_id)
         elif type_id == TType.STRING:
-            self._advance(protocol.read_val(self, TType.I32))
+            self.read(protocol.read_val(self, TType.I32))
         elif type_id == TType.STRUCT:
             for field_type, _ in self.iter_fields():
                 self.skip(field_type, depth - 1)
@@ -220,7 +218,9 @@ def string_codec(
     """Return the codec of a string or binary field. Without ``max_bytes``, the reader's limit applies."""
 
     def write(out: BytesIO, value: Any) -> None:
-        protocol.write_val(out, TType.STRING, to_wire(value))
+        data = to_wire(value)
+        out.write(protocol.pack_i32(len(data)))
+        out.write(data)
 
     def read(reader: ThriftReader) -> Any:
         try:
@@ -300,6 +300,12 @@ class WireField(NamedTuple):
     required: bool
 
 
+def _encode_field_header(field: WireField) -> bytes:
+    header = BytesIO()
+    protocol.write_field_begin(header, field.codec.type_id, field.field_id)
+    return header.getvalue()
+
+
 def struct_codec(
     fields: Sequence[WireField],
     from_fields: Callable[..., Any] | None = None,
@@ -311,12 +317,15 @@ def struct_codec(
     a list of the fields. None stands for an absent field.
     """
     fields_by_id = {field.field_id: field for field in fields}
+    required_fields = [field for field in fields if field.required]
+    writers = [(_encode_field_header(field), field.codec.write) for field in fields]
 
     def write(out: BytesIO, whole: Any) -> None:
-        for field, value in zip(fields, to_fields(whole) if to_fields else whole, strict=True):
+        values = to_fields(whole) if to_fields else whole
+        for (header, write_value), value in zip(writers, values, strict=True):
             if value is not None:
-                protocol.write_field_begin(out, field.codec.type_id, field.field_id)
-                field.codec.write(out, value)
+                out.write(header)
+                write_value(out, value)
         protocol.write_field_stop(out)
 
     def read(reader: ThriftReader) -> Any:
@@ -330,8 +339,8 @@ def struct_codec(
                 values[field_id] = field.codec.read(reader)
             except BadValue as error:
                 raise error.prefix_path(field.name) from None
-        for field in fields:
-            if field.required and values[field.field_id] is None:
+        for field in required_fields:
+            if values[field.field_id] is None:
                 raise BadValue("It is required.").prefix_path(field.name)
         return from_fields(*values.values()) if from_fields else list(values.values())
 

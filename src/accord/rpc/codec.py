@@ -279,9 +279,13 @@ def _struct_codec(type_: type) -> TypeCodec:
             factory: Any = field.default_factory
             defaults[field.name] = field.default if factory is msgspec.NODEFAULT else factory()
 
+    unsent_values = [(name, defaults.get(name)) for name in wire_fields]
+
     def to_fields(whole: Any) -> list[Any]:
-        values = ((name, getattr(whole, name)) for name in wire_fields)
-        return [None if value == defaults.get(name) else value for name, value in values]
+        return [
+            None if (value := getattr(whole, name)) == unsent else value
+            for name, unsent in unsent_values
+        ]
 
     def from_fields(*values: Any) -> Any:
         named = zip(wire_fields, values, strict=True)
