@@ -15,7 +15,7 @@ import os
 import tempfile
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
+from functools import lru_cache, partial
 from itertools import batched, islice
 from pathlib import Path
 from typing import NamedTuple
@@ -29,6 +29,8 @@ from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore,
 from accord.system import disk
 
 _MAX_OPEN_TEMP_FILES = 128
+_MAX_CACHED_PATHS = 2048
+"""A lookup needs a blob's path several times, and building one costs more than a system call."""
 
 
 class _NewBlob(NamedTuple):
@@ -38,6 +40,7 @@ class _NewBlob(NamedTuple):
     users: Sequence[UserName]
 
 
+@lru_cache(_MAX_CACHED_PATHS)
 def find_blob_file(root: Path, digest: Digest) -> Path:
     """Return the path that a blob has in the store under ``root``, whether or not it exists."""
     name = ids.parse_digest(digest)  # validation also prevents path traversal
@@ -180,6 +183,8 @@ class FileBlobStore(CheckedBlobStore):
     def _load_info(self, digest: Digest) -> BlobInfo | None:
         if (size := self.size(digest)) is None:
             return None
+        if size <= BLOCK_BYTES:  # it has no checksum file
+            return BlobInfo(size, b"")
         try:
             return BlobInfo(size, self._checksums_path(digest).read_bytes())
         except OSError:

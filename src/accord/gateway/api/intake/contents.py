@@ -296,19 +296,22 @@ class FilePart(msgspec.Struct, frozen=True):
 
 
 class ContentLoader:
-    """Converts the values of one submission to contents: inline while they fit, otherwise blobs."""
+    """Converts the values of one submission to contents: inline while they fit, otherwise blobs.
 
-    def __init__(self, blobs: PendingBlobs, caps: SandboxSettings) -> None:
+    If the submission's ``document`` is given, all blobs that it refers to are looked up together.
+    """
+
+    def __init__(self, blobs: PendingBlobs, caps: SandboxSettings, document: object = None) -> None:
+        self._document = document
         self._blobs = blobs
         self._caps = caps
         self._inline_bytes = 0
-        self._known_sizes: dict[Digest, int] = {}
         self.archives: dict[str, list[str]] = {}
         """The file paths in each submitted zip, by field."""
 
-    def look_up_references(self, document: object) -> None:
-        """Look up the blobs that a request refers to together, so that ``load`` needs no call for each."""
-        self._known_sizes |= self._blobs.find_own(dict.fromkeys(_find_references(document)))
+    @functools.cached_property
+    def _known_sizes(self) -> dict[Digest, int]:
+        return self._blobs.find_own(dict.fromkeys(_find_references(self._document)))
 
     def load(self, value: object, path: str) -> Content:
         """Convert a string, base64 bytes, a blob's digest or a file part to a content.

@@ -341,8 +341,7 @@ class TaskParser:
         return make_pack_ref(test_set, blob)
 
     def _to_submission(self, document: Document, *, lax: bool) -> Submission:
-        loader = ContentLoader(self.blobs, self._settings.sandbox)
-        loader.look_up_references(document)
+        loader = ContentLoader(self.blobs, self._settings.sandbox, document)
         submission = convert_document(document, Submission, loader.load, lax=lax)
         presets = PRESETS
         if submission.language and submission.language not in PRESETS:
