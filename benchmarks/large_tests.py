@@ -1,7 +1,7 @@
 """What a reward costs at LiveCodeBench's sizes: ``python -m benchmarks.large_tests``.
 
-The rows are generated. Each has 40 tests of growing size, from 10 kB to 100 MB in total. It prints the CPU time
-of the client, and of the gateway, the judicator and the executor without its slots:
+The rows are generated. Each has 40 tests of growing size, from 10 kB to 100 MB in total. It prints the CPU
+time of the client, and of the gateway, the judicator and the executor without its slots:
 
     first   a reply to a new row that fails its first test, so the cost is that of preparing the row
     wrong   each further such reply, whose cost should not depend on the row's size

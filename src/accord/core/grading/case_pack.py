@@ -92,9 +92,9 @@ _decode_uploaded_header = serialization.Decoder(_UploadedHeader)
 
 
 def encode_pack(tests: TestSet, read: Callable[[Content], Iterable[bytes]]) -> Iterator[bytes]:
-    """Yield the bytes of a pack. ``read`` supplies contents that are not inline.
+    """Yield the bytes of a pack: its preamble, its header, and then its contents in chunks.
 
-    Raises Corrupt if a content does not match its digest.
+    ``read`` supplies contents that are not inline. Raises Corrupt if a content does not match its digest.
     """
     header = serialization.encode(_strip_inline_bytes(tests))
     yield _MAGIC + hashlib.sha256(header).digest() + len(header).to_bytes(_LENGTH_BYTES)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import io
+import itertools
 import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import IO, Any
@@ -82,14 +83,15 @@ class ContentStore:
         documents = [_convert_contents(case, _to_inline_content) for case in cases]
         tests = TestSet(cases=msgspec.convert(documents, tuple[Case, ...]))
         # All contents are inline, so nothing has to be read.
-        preamble, header, *contents = encode_pack(tests, lambda _: ())
+        chunks = encode_pack(tests, lambda _: ())
+        preamble, header = itertools.islice(chunks, 2)
         if len(header) > MAX_UPLOADED_HEADER_BYTES:
             raise _explain_excess(cases)
 
         # The header has the digests of the contents, so they need not be hashed again to find the pack.
         return self._references.get(
             preamble.hex(),
-            lambda: self._upload(io.BytesIO(b"".join([preamble, header, *contents]))),
+            lambda: self._upload(io.BytesIO(b"".join([preamble, header, *chunks]))),
         )
 
     def _add(self, data: bytes, max_inline_bytes: int) -> Content:

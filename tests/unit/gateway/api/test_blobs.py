@@ -74,12 +74,17 @@ def test_small_blobs_are_uploaded_and_found_together(site: Site) -> None:
         ("upload", {"base64": ["!"]}, 422),
         ("upload", {"base64": [""] * 257}, 422),
         ("find", {"sha256": ["0" * 64] * 1001}, 422),
-        ("release", {"sha256": ["0" * (1 << 20)]}, 413),
     ],
 )
 def test_a_request_about_many_blobs_is_limited(site: Site, path, body, status) -> None:
     ann = site.token("ann", Role.SUBMITTER)
     assert site.call("POST", f"/api/v1/blobs/{path}", token=ann, json=body).status_code == status
+
+
+def test_only_a_put_may_be_larger_than_a_document(tmp_path: Path) -> None:
+    with open_site(tmp_path) as site:
+        response = site.call("POST", "/api/v1/blobs/find", json={"sha256": ["0" * (5 << 20)]})
+    assert response.status_code == 413
 
 
 @pytest.mark.parametrize(("path", "field"), [("upload", "base64"), ("find", "sha256")])

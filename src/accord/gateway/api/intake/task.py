@@ -206,13 +206,13 @@ class TaskParser:
             return self._build_with_pack(document, key, packed, lax=lax)
 
         blob = self.blobs.resolve_digest(document["cases"]["sha256"], "cases")
-        if packed := uploaded.find_pack(cache_key, self.blobs):
+        if packed := uploaded.find_pack(cache_key, blob, self.blobs):
             self._last_pack = {cache_key: packed}
             return self._build_with_pack(document, key, packed, lax=lax)
 
         with uploaded.get_user_lock(self._user), self.blobs.discard_unsent_on_exit():
             # Another request may have packed them while this one waited for the lock.
-            packed = uploaded.find_pack(cache_key, self.blobs)
+            packed = uploaded.find_pack(cache_key, blob, self.blobs)
             if packed is None:
                 listed = uploaded.download(blob, self.blobs)
                 request = {**document, "cases": listed.cases}

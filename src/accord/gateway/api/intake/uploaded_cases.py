@@ -113,11 +113,15 @@ class UploadedCases:
             self._verified_packs[blob.digest] = None
         return reader
 
-    def find_pack(self, key: bytes | None, blobs: PendingBlobs) -> PackedCases | None:
-        """Return the cached pack, unless its blob has been deleted."""
+    def find_pack(
+        self, key: bytes | None, blob: Content, blobs: PendingBlobs
+    ) -> PackedCases | None:
+        """Return the cached pack for a blob of test cases that was just found, unless it has been deleted."""
         with self._lock:
             packed = self._packs.get(key) if key else None
-        return packed if packed and blobs.is_stored(packed.pack.content) else None
+        if packed is None or packed.pack.content == blob:
+            return packed
+        return packed if blobs.is_stored(packed.pack.content) else None
 
     def add_pack(self, key: bytes | None, packed: PackedCases) -> None:
         if key:
