@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import decimal
 import functools
+import itertools
 import json
 import math
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from decimal import Decimal
-from itertools import zip_longest
+from typing import AnyStr
 
 NOT_JSON = object()
 """The sentinel for input that is not exactly one JSON value."""
@@ -26,6 +27,20 @@ _TOLERANCE_DIGITS = 17
 _LENIENT_TOLERANCE = 1e-5
 _INTEGER_PATTERN = re.compile(rb"[-+]?[0-9]+")
 
+_BLOCK_CHARS = 1 << 16
+"""An output is split a block at a time, because a list of all its tokens would take 20 times its memory."""
+_SPACE_PATTERN = re.compile(rb"\s")
+_NEWLINE_PATTERN = re.compile(rb"\n")
+_TEXT_NEWLINE_PATTERN = re.compile(r"\n")
+
+_RELATIVE_FLOAT_ERROR = 1e-14
+_ABSOLUTE_FLOAT_ERROR = 1e-300
+"""These two bound the rounding and the underflow in comparing two numbers as doubles."""
+_MAX_ZERO_CHARS = 18
+"""A longer token that rounds to zero may have too large an exponent to count as a number."""
+_UNDERSCORE = ord("_")
+"""Python accepts it in numbers, as in 1_000. Searching for a byte is faster than searching for bytes."""
+
 
 def same_lines(left: bytes, right: bytes) -> bool:
     r"""Compare lines, ignoring trailing whitespace and trailing empty lines.
@@ -33,7 +48,7 @@ def same_lines(left: bytes, right: bytes) -> bool:
     >>> same_lines(b"a b \r\n\nc\n\n", b"a b\n\nc"), same_lines(b"a", b"\na")
     (True, False)
     """
-    return _equal(iter_lines(left), iter_lines(right))
+    return find_mismatch(iter_lines(left), iter_lines(right)) is None
 
 
 def same_tokens(left: bytes, right: bytes) -> bool:
@@ -42,7 +57,7 @@ def same_tokens(left: bytes, right: bytes) -> bool:
     >>> same_tokens(b"a  b\n", b"a\tb"), same_tokens(b"a", b"a b")
     (True, False)
     """
-    return _equal(iter_tokens(left), iter_tokens(right))
+    return find_mismatch(iter_tokens(left), iter_tokens(right)) is None
 
 
 def same_numbers(left: bytes, right: bytes, abs_: float, rel: float) -> bool:
@@ -51,8 +66,8 @@ def same_numbers(left: bytes, right: bytes, abs_: float, rel: float) -> bool:
     >>> same_numbers(b"x 1.000", b"x  1.0001", 0.0, 1e-3), same_numbers(b"x", b"1", 0.0, 1.0)
     (True, False)
     """
-    pairs = zip_longest(iter_tokens(left), iter_tokens(right))
-    return all(a is not None and b is not None and tokens_match(a, b, abs_, rel) for a, b in pairs)
+    is_close = functools.partial(are_close, abs_, rel)
+    return find_mismatch(iter_tokens(left), iter_tokens(right), is_close) is None
 
 
 def parse_tokens(text: bytes) -> tuple[tuple[bytes, Decimal | None], ...]:
@@ -122,16 +137,43 @@ def parse_json(text: bytes) -> object:
         return NOT_JSON
 
 
-def _equal(left: Iterator[bytes], right: Iterator[bytes]) -> bool:
-    return all(a == b for a, b in zip_longest(left, right))
+def find_mismatch(
+    left: Iterator[bytes],
+    right: Iterator[bytes],
+    is_equivalent: Callable[[bytes, bytes], bool] | None = None,
+) -> tuple[int, bytes | None, bytes | None] | None:
+    """Return the first pair of items that differ, after its position from 1. A missing item is None.
+
+    ``is_equivalent`` is asked only about items whose bytes differ.
+
+    >>> find_mismatch(iter_tokens(b"a b c"), iter_tokens(b"a B"), lambda a, b: a == b.lower())
+    (3, b'c', None)
+    """
+    for number, (a, b) in enumerate(itertools.zip_longest(left, right), start=1):
+        if a != b and (a is None or b is None or not (is_equivalent and is_equivalent(a, b))):
+            return number, a, b
+    return None
+
+
+def _iter_blocks(text: AnyStr, separator: re.Pattern[AnyStr]) -> Iterator[AnyStr]:
+    """Yield a text in blocks. Each cut is at a separator, which belongs to neither block."""
+    start = 0
+    while cut := separator.search(text, start + _BLOCK_CHARS):
+        yield text[start : cut.start()]
+        start = cut.end()
+    if text:
+        yield text[start:]
+
+
+def iter_tokens(text: bytes) -> Iterator[bytes]:
+    """Yield the whitespace-separated tokens."""
+    return itertools.chain.from_iterable(map(bytes.split, _iter_blocks(text, _SPACE_PATTERN)))
 
 
 def iter_lines(text: bytes) -> Iterator[bytes]:
     """Yield the lines without trailing whitespace, omitting trailing empty lines."""
-    end = len(text.rstrip())
-    for match in re.finditer(rb"[^\n]*\n?", text[:end]):
-        if match.group():
-            yield match.group().rstrip()
+    blocks = _iter_blocks(text.rstrip(), _NEWLINE_PATTERN)
+    return map(bytes.rstrip, itertools.chain.from_iterable(block.split(b"\n") for block in blocks))
 
 
 def iter_folded_lines(text: bytes, *, keep_case: bool = False) -> Iterator[bytes]:
@@ -142,8 +184,9 @@ def iter_folded_lines(text: bytes, *, keep_case: bool = False) -> Iterator[bytes
     """
     stripped = text.decode("utf-8", "surrogateescape").strip()
     folded = stripped if keep_case else stripped.lower()
-    for match in re.finditer(r"[^\n]*\n|[^\n]+", folded):
-        yield match.group().strip().encode("utf-8", "surrogateescape")
+    for block in _iter_blocks(folded, _TEXT_NEWLINE_PATTERN):
+        lines = "\n".join(map(str.strip, block.split("\n")))
+        yield from lines.encode("utf-8", "surrogateescape").split(b"\n")
 
 
 def lenient_lines_match(expected: bytes, actual: bytes) -> bool:
@@ -166,16 +209,30 @@ def lenient_lines_match(expected: bytes, actual: bytes) -> bool:
     return abs(found - wanted) / max(abs(wanted), 1e-10) < _LENIENT_TOLERANCE
 
 
-def iter_tokens(text: bytes) -> Iterator[bytes]:
-    """Yield tokens lazily, so that a large output is not duplicated in memory."""
-    return (match.group() for match in re.finditer(rb"\S+", text))
+def are_close(abs_: float, rel: float, left: bytes, right: bytes) -> bool:
+    """Return whether two tokens are numbers that differ by at most ``abs_``, or ``rel`` times the larger.
 
+    The answer is that of exact arithmetic. Doubles give it only if they are clearly within the tolerance.
+    """
+    try:
+        first = float(left)
+        second = float(right)
+    except ValueError:
+        return False
 
-def tokens_match(left: bytes, right: bytes, abs_: float, rel: float) -> bool:
-    """Return whether two tokens are equal, or are numbers within the tolerance."""
-    return left == right or _numbers_match(
-        _parse_number(left), _parse_number(right), max(len(left), len(right)), abs_, rel
-    )
+    size = abs(first)
+    error = abs(first - second) + (size + abs(second)) * _RELATIVE_FLOAT_ERROR
+    error += _ABSOLUTE_FLOAT_ERROR
+    if (
+        (error < abs_ or error < rel * size)
+        and (_UNDERSCORE not in left and _UNDERSCORE not in right)
+        and (first or len(left) <= _MAX_ZERO_CHARS)
+        and (second or len(right) <= _MAX_ZERO_CHARS)
+    ):
+        return True
+
+    max_digits = max(len(left), len(right))
+    return _numbers_match(_parse_number(left), _parse_number(right), max_digits, abs_, rel)
 
 
 def _numbers_match(
@@ -214,7 +271,7 @@ def _parse_number(token: bytes) -> Decimal | None:
     >>> [str(_parse_number(w)) for w in (b"1e3", b"-.5", b"nan", b"-inf", b"1_000", b"0x10")]
     ['1E+3', '-0.5', 'NaN', '-Infinity', 'None', 'None']
     """
-    if b"_" in token:  # Python accepts 1_000
+    if _UNDERSCORE in token:
         return None
     try:
         float(token)  # Decimal alone would also accept sNaN and NaN1

@@ -1,7 +1,8 @@
 """Find where an output first differs from the expected one.
 
-The executor calls this for small outputs, and the built-in checker (``accord.checker``) in a sandbox for
-large ones. Like ``compare``, it must therefore need only Python 3.8.
+The executor calls this in its own process, so time and memory must be linear in the outputs. For the
+largest ones, the built-in checker (``accord.checker``) calls it in a sandbox. Like ``compare``, it must
+therefore need only Python 3.8.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
@@ -19,6 +21,8 @@ MAX_EXCERPT_CHARS = 100
 _CONTEXT_BYTES = 20
 """How much of a long line is shown before its first difference."""
 _MAX_LISTED_KEYS = 10
+_MAX_PATH_CHARS = MAX_EXCERPT_CHARS + 1
+"""Enough of the end of a JSON path to show that it is longer than an excerpt."""
 _BLOCK_BYTES = 1 << 16
 _CHARS_NEEDING_QUOTES = frozenset(" ,:;.")
 _KATTIS_SWITCHES = ("case_sensitive", "space_change_sensitive")
@@ -114,7 +118,7 @@ def shorten_json_path(path: str) -> str:
     >>> shorten_json_path("$.a[1]"), len(shorten_json_path("$" + ".a" * 1000))
     ('$.a[1]', 100)
     """
-    tail = _escape_unprintable(path[-4 * MAX_EXCERPT_CHARS :])
+    tail = _escape_unprintable(path[-_MAX_PATH_CHARS:])
     return tail if len(tail) <= MAX_EXCERPT_CHARS else "…" + tail[1 - MAX_EXCERPT_CHARS :]
 
 
@@ -175,29 +179,21 @@ def _line_at(text: bytes, start: int) -> bytes:
 
 
 def _diff_lines(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
-    pairs = zip_longest(compare.iter_lines(expected), compare.iter_lines(actual))
-    return _first_mismatch(pairs, "line", lambda a, b: a == b)
+    return _first_mismatch(compare.iter_lines, expected, actual, "line")
 
 
 def _diff_lenient(options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
-    keep_case = bool(options.get("case_sensitive"))
-    pairs = zip_longest(
-        compare.iter_folded_lines(expected, keep_case=keep_case),
-        compare.iter_folded_lines(actual, keep_case=keep_case),
-    )
-    return _first_mismatch(pairs, "line", compare.lenient_lines_match)
+    split = partial(compare.iter_folded_lines, keep_case=bool(options.get("case_sensitive")))
+    return _first_mismatch(split, expected, actual, "line", compare.lenient_lines_match)
 
 
 def _diff_tokens(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
-    pairs = zip_longest(compare.iter_tokens(expected), compare.iter_tokens(actual))
-    return _first_mismatch(pairs, "word", lambda a, b: a == b)
+    return _first_mismatch(compare.iter_tokens, expected, actual, "word")
 
 
 def _diff_numbers(options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
-    abs_ = options.get("abs", 0.0)
-    rel = options.get("rel", 0.0)
-    pairs = zip_longest(compare.iter_tokens(expected), compare.iter_tokens(actual))
-    return _first_mismatch(pairs, "word", lambda a, b: compare.tokens_match(a, b, abs_, rel))
+    is_close = partial(compare.are_close, options.get("abs", 0.0), options.get("rel", 0.0))
+    return _first_mismatch(compare.iter_tokens, expected, actual, "word", is_close)
 
 
 def parse_kattis_args(args: Sequence[str]) -> dict[str, float]:
@@ -227,15 +223,14 @@ def _diff_kattis(options: Mapping[str, Any], expected: bytes, actual: bytes) -> 
     has_tolerance = "abs" in flags or "rel" in flags
 
     def tokens_match(answer: bytes, output: bytes) -> bool:
-        if answer == output or ("case_sensitive" not in flags and answer.lower() == output.lower()):
+        if "case_sensitive" not in flags and answer.lower() == output.lower():
             return True
         if not (has_tolerance and all(map(_KATTIS_FLOAT_PATTERN.fullmatch, (answer, output)))):
             return False
         error = abs(float(output) - float(answer))
         return error <= flags.get("abs", 0) or error <= flags.get("rel", 0) * abs(float(answer))
 
-    pairs = zip_longest(compare.iter_tokens(expected), compare.iter_tokens(actual))
-    difference = _first_mismatch(pairs, "word", tokens_match)
+    difference = _first_mismatch(compare.iter_tokens, expected, actual, "word", tokens_match)
     if difference or "space_change_sensitive" not in flags:
         return difference
     # Both outputs have the same number of words, so this pairs the whitespace before each word and at
@@ -253,24 +248,29 @@ def _diff_kattis(options: Mapping[str, Any], expected: bytes, actual: bytes) -> 
 
 
 def _first_mismatch(
-    pairs: Iterator[tuple[bytes | None, bytes | None]],
+    split: Callable[[bytes], Iterator[bytes]],
+    expected_text: bytes,
+    actual_text: bytes,
     unit: str,
-    same: Callable[[bytes, bytes], bool],
+    is_equivalent: Callable[[bytes, bytes], bool] | None = None,
 ) -> Difference | None:
-    for number, (expected, actual) in enumerate(pairs, start=1):
-        name = f"{unit.capitalize()} {number}"
-        location = f"{unit} {number}"
-        if actual is None:
-            return make_feedback(f"{name} is missing", location, expected=excerpt(expected or b""))
-        if expected is None:
-            message = f"The output is too long. {name} should not be there"
-            return make_feedback(message, location, actual=excerpt(actual))
-        if not same(expected, actual):
-            left, right, position = _cut_to_difference(expected, actual)
-            return make_feedback(
-                f"{name} differs{position}", location, expected=excerpt(left), actual=excerpt(right)
-            )
-    return None
+    """Compare two outputs by the parts that ``split`` yields, which feedback calls ``unit``."""
+    mismatch = compare.find_mismatch(split(expected_text), split(actual_text), is_equivalent)
+    if mismatch is None:
+        return None
+
+    number, expected, actual = mismatch
+    name = f"{unit.capitalize()} {number}"
+    location = f"{unit} {number}"
+    if actual is None:
+        return make_feedback(f"{name} is missing", location, expected=excerpt(expected or b""))
+    if expected is None:
+        message = f"The output is too long. {name} should not be there"
+        return make_feedback(message, location, actual=excerpt(actual))
+    left, right, position = _cut_to_difference(expected, actual)
+    return make_feedback(
+        f"{name} differs{position}", location, expected=excerpt(left), actual=excerpt(right)
+    )
 
 
 def _diff_json(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
@@ -294,8 +294,9 @@ def _diff_json(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> D
             )
 
         # Reversed, so that the first child is popped first.
+        parent = path[-_MAX_PATH_CHARS:]  # whole paths would take quadratic memory
         stack += [
-            (f"{path}{segment}", *pair)
+            (f"{parent}{segment}", *pair)
             for segment, pair in zip(_path_segments(left), children)  # noqa: B905  # strict= needs Python 3.10
         ][::-1]
     return None

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import random  # noqa: TID251 - seeded
+import re
+import tracemalloc
 from fractions import Fraction
 
 import pytest
@@ -59,6 +62,73 @@ def test_numbers_agree_with_rational_arithmetic(left: str, right: str, abs_: str
     a, b = Fraction(left), Fraction(right)
     within = abs(a - b) <= max(Fraction(abs_), Fraction(rel) * max(abs(a), abs(b)))
     assert compare.same_numbers(left.encode(), right.encode(), float(abs_), float(rel)) is within
+
+
+def _draw_number(rng: random.Random, near: Fraction) -> bytes:
+    """Return a token at or very near a value. Some are no numbers, although ``float`` reads them."""
+    exponent = rng.choice([0, 3, 14, 15, 16, 17, 18, 25, 330])
+    digits = int(near * 10**exponent) + rng.choice([-1, 0, 0, 1])
+    odd = [f"{digits}_0e-{exponent + 1}", "1e-" + "9" * 30, "1e-400", "0", "x"]
+    return (rng.choice(odd) if rng.random() < 0.1 else f"{digits}e-{exponent}").encode()
+
+
+def _is_close_exactly(left: bytes, right: bytes, abs_: str, rel: str) -> bool:
+    if not all(re.fullmatch(rb"-?\d+(e-\d{1,3})?", token) for token in (left, right)):
+        return left == right
+    a, b = Fraction(left.decode()), Fraction(right.decode())
+    return abs(a - b) <= max(Fraction(abs_), Fraction(rel) * max(abs(a), abs(b)))
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_doubles_never_decide_otherwise_than_fractions_at_the_edge_of_a_tolerance(seed):
+    rng = random.Random(seed)
+    for _ in range(3000):
+        abs_, rel = rng.choices(["0", "0.3", "1e-6", "1e-17", "1e-320"], k=2)
+        value = rng.randint(-99, 99) * Fraction(10) ** rng.choice([-322, -7, -1, 0, 9, 17, 307])
+        edge = rng.choice([Fraction(abs_), Fraction(rel) * abs(value), Fraction(0)])
+        left, right = _draw_number(rng, value), _draw_number(rng, value + rng.choice([-edge, edge]))
+
+        is_same = compare.same_numbers(left, right, float(abs_), float(rel))
+
+        assert is_same is _is_close_exactly(left, right, abs_, rel), (left, right, abs_, rel)
+
+
+@pytest.mark.parametrize("block_chars", [1, 2, 5, 1000])
+def test_splitting_in_blocks_gives_the_same_parts_as_splitting_at_once(monkeypatch, block_chars):
+    monkeypatch.setattr(compare, "_BLOCK_CHARS", block_chars)
+    rng = random.Random(block_chars)
+    pieces = [b"a", b"Bc", b" ", b"\n", b"\n", b"\r", b"\x0b", b"\x1c", b"\xff", b"\xc2\xa0"]
+    for _ in range(1000):
+        text = b"".join(rng.choices(pieces, k=rng.randrange(12)))
+        lines = text.rstrip().split(b"\n") if text.strip() else []
+        folded = text.decode(errors="surrogateescape").strip().lower()
+        folded_lines = [line.strip() for line in folded.split("\n")] if folded else []
+
+        assert list(compare.iter_tokens(text)) == re.findall(rb"\S+", text)
+        assert list(compare.iter_lines(text)) == [line.rstrip() for line in lines]
+        assert list(compare.iter_folded_lines(text)) == [
+            line.encode(errors="surrogateescape") for line in folded_lines
+        ]
+
+
+def test_numbers_well_within_the_tolerance_need_no_exact_arithmetic(monkeypatch):
+    monkeypatch.delattr(compare, "Decimal")
+    options = {"abs": 1e-5, "rel": 1e-6}
+    assert not first_difference("numbers", options, b"0.50 x 0.000 1e9", b".5 x 0 1000000001")
+
+
+def test_long_json_paths_take_no_more_memory_than_short_ones():
+    def nest(last: bytes) -> bytes:
+        return b'{"%s":' % (b"k" * 100) * 200 + b"[%s%s]" % (b"0," * 5000, last) + b"}" * 200
+
+    tracemalloc.start()
+    difference = first_difference("json", {}, nest(b"1"), nest(b"2"))
+    peak_bytes = tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+
+    assert difference
+    assert difference["location"] == f"…{'k' * 93}[5000]"
+    assert peak_bytes < 5 << 20
 
 
 _WINDOWS_ENCODINGS = ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
