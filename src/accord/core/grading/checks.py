@@ -1,7 +1,7 @@
 """Output checks: which ones a run needs, and the interface to the built-in checker.
 
 Right after a successful run, the executor checks the output's format (``Spec.check``), then
-compares it with the expected output (``Spec.expected``). It compares small outputs in its own
+compares it with the expected output (``Spec.expected``). It compares all but the largest in its own
 process. Anything that interprets a user's pattern, schema or program runs in a separate sandbox in
 which no process or file of the checked program remains. There, the files are under ``results/``:
 ``stdin``, ``stdout``, ``answer`` and ``outputs/PATH``.

@@ -1,13 +1,14 @@
 """Checks a program's output against the required format and the expected output.
 
-``core.grading.checks`` defines the checks and their results. Small outputs are compared in this process.
-Everything else is checked in a sandbox, by the user's checker or the built-in ``accord.checker``. The
-caller supplies the function that runs a sandbox.
+``core.grading.checks`` defines the checks and their results. A built-in comparison takes linear time, so
+it runs in this process, up to a bound on the size. Everything else is checked in a sandbox, by the user's
+checker or the built-in ``accord.checker``. The caller supplies the function that runs a sandbox.
 """
 
 from __future__ import annotations
 
 import functools
+import hashlib
 import importlib.util
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
@@ -18,12 +19,12 @@ import msgspec
 from accord.core.grading import checker_protocols, checks, function_tests
 from accord.core.grading.checker_protocols import CheckerOutput
 from accord.core.grading.checks import Check, CheckResult
-from accord.core.grading.diff import DIFF_FUNCTIONS, first_difference
+from accord.core.grading.diff import first_difference
 from accord.core.grading.text_files import normalize_chunks
 from accord.core.model.errors import Invalid
+from accord.core.model.limits import MIB
 from accord.core.model.result import Content, Feedback, StepResult, Verdict, inline_content
 from accord.core.model.spec import CheckerProgram, Interactor, Spec
-from accord.core.model.task import MAX_INLINE_STREAM_BYTES
 from accord.core.scheduling.executor import MAX_SLOTS
 from accord.executor.cache.precompiled import mount_for
 from accord.executor.run.interactor import Pipes, run_interaction
@@ -34,6 +35,16 @@ FIRST_CHECKER_SLOT = MAX_SLOTS
 """The first sandbox slot number for checkers.
 
 Submitted programs use lower numbers, so they never share a slot with a checker.
+"""
+
+MAX_COMPARED_BYTES: Mapping[str, int] = {
+    **dict.fromkeys(("exact", "lines", "tokens"), 16 * MIB),
+    **dict.fromkeys(("numbers", "lenient", "kattis"), 4 * MIB),
+    "json": MIB // 2,
+}
+"""For each comparison, the largest output that gets it in this process, where it cannot be interrupted.
+
+From this size on, starting a sandbox adds little to what the output costs anyway.
 """
 
 _CHECKER_MOUNT_POINT = "/accord"
@@ -228,16 +239,28 @@ class CheckerRunner:
         program = group[0].program
         if program is not None:
             return self._run_custom_checker(group[0], program, output)
-        if len(group) == 1 and _can_compare_in_process(group[0], output):
-            return self._compare_in_process(group[0], output)
+        if len(group) == 1 and _is_comparison(check := group[0]):
+            if _is_small(check, output):
+                return self._compare_in_process(check, output)
+            if self._is_identical(check, output):
+                return None
         return self._run_builtin_checker(group, output)
+
+    def _is_identical(self, check: Check, output: RunOutput) -> bool:
+        """Return whether an output is the expected one byte for byte, without holding either in memory."""
+        expected = check.expected_output
+        if expected is None or expected.size != _measure_output(check, output):
+            return False
+        digest = hashlib.sha256()
+        for chunk in self._read_output(check, output):
+            digest.update(chunk)
+        return digest.hexdigest() == expected.digest
 
     def _compare_in_process(self, check: Check, output: RunOutput) -> CheckResult | None:
         expected = b"".join(self._read(check.expected_output)) if check.expected_output else b""
+        actual = b"".join(self._read_output(check, output))
         try:
-            mismatch = first_difference(
-                check.type, check.options, expected, self._read_output(check, output)
-            )
+            mismatch = first_difference(check.type, check.options, expected, actual)
         except ValueError as error:
             raise Invalid(
                 f"The check {check.type} cannot be made: {error}", field="expected"
@@ -248,9 +271,9 @@ class CheckerRunner:
             else None
         )
 
-    def _read_output(self, check: Check, output: RunOutput) -> bytes:
+    def _read_output(self, check: Check, output: RunOutput) -> Iterable[bytes]:
         output_file = output.output_files[check.config.file] if check.config.file else None
-        return b"".join(output.stdout() if output_file is None else self._read(output_file))
+        return output.stdout() if output_file is None else self._read(output_file)
 
     def _run_builtin_checker(self, group: Sequence[Check], output: RunOutput) -> CheckResult | None:
         files = self._checker_files(group, output)
@@ -329,16 +352,21 @@ class CheckerRunner:
         return (lambda: self._read(content)) if content else tuple
 
 
-def _can_compare_in_process(check: Check, output: RunOutput) -> bool:
-    """Return whether the check only compares two outputs that are small enough to inline."""
-    if (
-        check.type not in DIFF_FUNCTIONS
-        or not check.checks_correctness
-        or check.expected_output is None
-    ):
-        return False
-    size = output.output_files[check.config.file].size if check.config.file else output.stdout_size
-    return max(size, check.expected_output.size) <= MAX_INLINE_STREAM_BYTES
+def _is_comparison(check: Check) -> bool:
+    """Return whether a check only compares the output with an expected one."""
+    has_expected = check.checks_correctness and check.expected_output is not None
+    return has_expected and check.type in MAX_COMPARED_BYTES
+
+
+def _is_small(check: Check, output: RunOutput) -> bool:
+    """Return whether both outputs of a comparison are within the bound for this process."""
+    expected_bytes = check.expected_output.size if check.expected_output else 0
+    return max(_measure_output(check, output), expected_bytes) <= MAX_COMPARED_BYTES[check.type]
+
+
+def _measure_output(check: Check, output: RunOutput) -> int:
+    """Return the bytes of the output that a check reads."""
+    return output.output_files[check.config.file].size if check.config.file else output.stdout_size
 
 
 def _checker_input_bytes(group: Sequence[Check], output: RunOutput) -> int:

@@ -14,6 +14,7 @@ from accord.core.grading.groups import TestGroup as Group
 from accord.core.grading.redaction import redact_hidden_cases
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import SandboxError, Starved
+from accord.core.model.limits import Limits
 from accord.core.model.policy import Policy
 from accord.core.model.replica import Phase
 from accord.core.model.result import (
@@ -35,9 +36,8 @@ from accord.core.model.spec import (
     Runnable,
     Source,
 )
-from accord.core.model.task import MAX_INLINE_STREAM_BYTES
 from accord.executor.run import cases, program_runner
-from accord.executor.run.checker_runner import FIRST_CHECKER_SLOT
+from accord.executor.run.checker_runner import FIRST_CHECKER_SLOT, MAX_COMPARED_BYTES
 from accord.executor.run.context import StopReason
 from accord.executor.run.replica import RunOutcome, run_replica
 from tests.support.builders import make_compile_step, make_problem, make_spec, make_step
@@ -98,14 +98,35 @@ def test_regex_check_runs_in_a_separate_sandbox(bench):
     ]  # the checker's streams are not exposed
 
 
-def test_large_output_reaches_the_checker_complete(bench):
-    large = b"x" * (MAX_INLINE_STREAM_BYTES + 1)
+MAX_LINES_BYTES = MAX_COMPARED_BYTES["lines"]
+
+
+def run_with_large_output(bench, stdout: bytes, expected: ExpectedLines) -> Verdict:
     bench.provider.acts |= {
-        "big": ScriptedProgram(stdout=large),
+        "big": ScriptedProgram(stdout=stdout),
         "python3": ScriptedProgram(stdout=CHECKS_PASSED),
     }
-    execute = make_step(command=("big",))
-    assert result(run(bench, execute=execute, expected=lines(b"x"))).verdict is Verdict.OK
+    execute = make_step(command=("big",), limits=Limits(output=2 * MAX_LINES_BYTES))
+    return result(run(bench, execute=execute, expected=expected)).verdict
+
+
+@pytest.mark.parametrize(("end", "verdict"), [(b" \n", Verdict.OK), (b"y", Verdict.WRONG_ANSWER)])
+def test_outputs_up_to_the_bound_are_compared_without_a_second_sandbox(bench, end, verdict):
+    text = b"x" * (MAX_LINES_BYTES - 2)
+    assert run_with_large_output(bench, text + end, lines(text)) is verdict
+    assert bench.sandbox.slot == 0
+
+
+def test_identical_outputs_of_any_size_need_no_second_sandbox(bench):
+    large = b"x" * (MAX_LINES_BYTES + 1)
+    assert run_with_large_output(bench, large, lines(large)) is Verdict.OK
+    assert bench.sandbox.slot == 0
+
+
+@pytest.mark.parametrize("expected_bytes", [1, MAX_LINES_BYTES + 1])
+def test_large_output_reaches_the_checker_complete(bench, expected_bytes):
+    large = b"x" * (MAX_LINES_BYTES + 1)
+    assert run_with_large_output(bench, large, lines(b"y" * expected_bytes)) is Verdict.OK
     assert bench.sandbox.files["results/stdout"] == large
 
 
