@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-import marshal
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Literal, cast
 
@@ -16,8 +14,9 @@ from accord.client.model import FailingVerdict
 from accord.core.lifecycle.sandbox_advice import LANDLOCK_ADVICE, names_denial
 from accord.core.model.result import TestIsolation
 from accord.grader.errors import BrokenProblem, DataError, MissingField, locate_errors
+from accord.grader.formats.conversion import RowConverter
 from accord.grader.formats.encodings import to_builtins
-from accord.grader.formats.fields import Document, FieldPaths, Row
+from accord.grader.formats.fields import Document, FieldPaths, Row, select_problem_fields
 from accord.grader.formats.problems import MISSING_TESTS_WARNING, read_id, read_problem
 from accord.grader.labels import Call
 from accord.grader.memo import Memo
@@ -190,11 +189,12 @@ class RewardPipeline:
         rewards: dict[int, Reward] = {}
         problems: dict[int, Problem] = {}
         all_replies = {}
+        converter = RowConverter()
         for index, row in rows.items():
-            document = read_row(row)
+            document = converter.convert(row)
             with locate_errors(f"Row {index}"):
                 reply_name, reply = self._find_reply(document, replies, index)
-                problem = self._read_or_explain(document, reply_name)
+                problem = self._read_or_explain(document, reply_name, converter)
             all_replies[index] = self._open_reasoning(document, reply)
             if isinstance(problem, Problem):
                 problems[index] = problem
@@ -265,7 +265,9 @@ class RewardPipeline:
             self._warn_once(UNOPENED_REASONING_WARNING)
         return reply
 
-    def _read_or_explain(self, document: Document, reply_name: str) -> Problem | str:
+    def _read_or_explain(
+        self, document: Document, reply_name: str, converter: RowConverter
+    ) -> Problem | str:
         """Return a row's problem, or why that is broken. Raises MissingField."""
         row = Row(document, self._options.fields, reply_name)
 
@@ -273,8 +275,8 @@ class RewardPipeline:
             return read_problem(row, self._session.store, self._options.read)
 
         try:
-            key = digest_fields((document, reply_name))
-            return self._problems.get(key, read) if key else read()
+            key = converter.compute_key(select_problem_fields(document, row.paths, reply_name))
+            return self._problems.get(f"{key} {reply_name}", read) if key else read()
         except MissingField:  # skipping would hide a wrong option, which affects all rows
             raise
         except DataError as error:
@@ -424,20 +426,3 @@ def _label(reward: Reward, unisolated_reason: str) -> Reward:
 
 def _name_problem(problem_id: str) -> str:
     return f"Problem {problem_id}" if problem_id else "The problem"
-
-
-def read_row(row: object) -> Document:
-    """Return a row with builtin types in place of NumPy's and the like. Raises TypeError."""
-    document = to_builtins(row)
-    if not isinstance(document, dict):
-        raise TypeError(f"A row must be a mapping, not a {type(row).__name__}.")
-    return document
-
-
-def digest_fields(fields: Any) -> str:
-    """Return a key for equal values, or an empty string if they have more than builtin types."""
-    try:
-        data = marshal.dumps(fields, 2)  # later versions depend on identity
-    except ValueError:
-        return ""
-    return hashlib.sha256(data).hexdigest()

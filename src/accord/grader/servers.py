@@ -16,10 +16,11 @@ from typing import Any
 from accord.client import Client
 from accord.client.errors import hide_password
 from accord.grader.errors import MissingLibrary, ServersDiffer
+from accord.grader.formats.conversion import RowConverter
 from accord.grader.formats.fields import select_test_fields
 from accord.grader.labels import Call
 from accord.grader.memo import Memo
-from accord.grader.rewards import GraderOptions, Reward, RewardPipeline, digest_fields, read_row
+from accord.grader.rewards import GraderOptions, Reward, RewardPipeline
 from accord.grader.tasks.problem import Problem
 from accord.grader.verdicts.runner import (
     Outage,
@@ -100,8 +101,7 @@ class ServerGroup:
         self, rows: Mapping[int, Any], replies: Sequence[Any] | None, call: Call
     ) -> dict[int, Reward]:
         """Like ``RewardPipeline.grade``. Also raises ServersDiffer."""
-        distinct_rows = {id(row): row for row in rows.values()}
-        keys = {address: self._compute_key(row) for address, row in distinct_rows.items()}
+        keys = self._compute_keys(rows)
         rewards: dict[int, Reward] = {}
         jobs: dict[_Job[dict[int, Reward]], tuple[_Server, Collection[int]]] = {}
         outage = Outage(self._options.outage_timeout)
@@ -110,7 +110,7 @@ class ServerGroup:
             servers = [server for server in self._servers if server.is_up()] or self._servers
             shares: dict[_Server, dict[int, Any]] = {}
             for index in indexes:
-                server = max(servers, key=partial(_rank, keys[id(rows[index])]))
+                server = max(servers, key=partial(_rank, keys[index]))
                 shares.setdefault(server, {})[index] = rows[index]
             for server, share in shares.items():
                 jobs[_Job(partial(server.pipeline.grade, share, replies, call))] = server, share
@@ -134,9 +134,14 @@ class ServerGroup:
                 job.cancelled.set()
         return rewards
 
-    def _compute_key(self, row: Any) -> str:
-        fields = select_test_fields(read_row(row), self._options.fields)
-        return digest_fields(fields) or repr(fields)
+    def _compute_keys(self, rows: Mapping[int, Any]) -> dict[int, str]:
+        """Return for each row's index a key that all rows of its problem share."""
+        converter = RowConverter()
+        keys = {}
+        for index, row in rows.items():
+            fields = select_test_fields(converter.convert(row), self._options.fields)
+            keys[index] = converter.compute_key(fields) or repr(fields)
+        return keys
 
     def _check_server(self, pipeline: RewardPipeline, problems: Collection[Problem]) -> None:
         """Raise ServersDiffer unless all servers that are up agree on the languages of these problems."""

@@ -31,6 +31,7 @@ MAX_INTEGER_DIGITS = 200_000
 _SAFE_INTEGER_DIGITS = 640
 """The lowest limit on digits that a Python process can have."""
 _MAX_CONVERTED_DEPTH = 50
+_SCALAR_TYPES = frozenset((str, int, float, bool, type(None)))
 _BASE_EXPANDED_BYTES = 64 * MIB
 _MAX_EXPANSION_FACTOR = 100
 _MAX_EXPANDED_BYTES = 2048 * MIB
@@ -128,7 +129,7 @@ def _read_pickled_strings(data: bytes) -> str | dict[str, str]:
 
 def to_builtins(value: Any, depth: int = 0) -> Any:
     """Return a value with lists and dictionaries in place of NumPy's, pandas' and pydantic's objects."""
-    if type(value) in (str, int, float):  # NumPy has subclasses of some
+    if type(value) in _SCALAR_TYPES:  # NumPy has subclasses of some
         return value
     if depth > _MAX_CONVERTED_DEPTH:  # a model can nest the arguments of a tool call without end
         return value
@@ -137,6 +138,8 @@ def to_builtins(value: Any, depth: int = 0) -> Any:
     if isinstance(value, Mapping):
         return {key: to_builtins(item, depth + 1) for key, item in value.items()}
     if isinstance(value, list):
+        if _SCALAR_TYPES.issuperset(map(type, value)):  # an argument can have a million numbers
+            return list(value)
         return [to_builtins(item, depth + 1) for item in value]
     for method in ("model_dump", "to_dict", "tolist"):
         if hasattr(value, method):

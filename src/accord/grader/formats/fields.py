@@ -78,18 +78,31 @@ def check_roles(paths: FieldPaths, roles: Collection[str]) -> None:
         raise ValueError(f"{unknown[0]!r} is not the role of a field. Use: {', '.join(roles)}.")
 
 
-def select_test_fields(document: Document, paths: FieldPaths) -> list[Any]:
+def select_test_fields(document: Document, paths: FieldPaths) -> Document:
     """Return the fields that hold a row's tests, without decoding them. All rows of a problem share them.
 
     >>> select_test_fields({"info": {"asserts": "assert f()", "step": 7}}, {"tests": "info.asserts"})
-    ['assert f()']
+    {'info.asserts': 'assert f()'}
     """
     if not (path := paths.get("tests")):
-        return [document.get(name) for name in (*USUAL_NAMES["tests"], "inputs", "outputs")]
+        return {name: document.get(name) for name in (*USUAL_NAMES["tests"], "inputs", "outputs")}
     value: Any = document
     for name in [path] if path in document else path.split("."):
         value = value.get(name, value) if isinstance(value, dict) else value
-    return [value]
+    return {path: value}
+
+
+def select_problem_fields(document: Document, paths: FieldPaths, reply_name: str) -> Document:
+    """Return the fields from which a row's problem is read: all but the reply, unless a path leads into it.
+
+    >>> row = {"tests": "assert f()", "chat": ["def f():", "    return 1"]}
+    >>> [list(select_problem_fields(row, paths, "chat")) for paths in ({}, {"prompt": "chat.0"})]
+    [['tests'], ['tests', 'chat']]
+    """
+    others = (path for role, path in paths.items() if path and role != "reply")
+    if any(path.startswith(reply_name) for path in others):
+        return document
+    return {name: value for name, value in document.items() if name != reply_name}
 
 
 def advise_option(role: str) -> str:
