@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -43,3 +45,19 @@ def test_a_row_of_pandas_becomes_plain_data():
 def test_a_null_of_pandas_is_none():
     column = pa.array([1, None]).to_pandas().astype("Int64")
     assert to_builtins(column.tolist()) == [1, None]
+
+
+def test_large_rows_of_parquet_are_read_and_written_a_few_at_a_time(tmp_path):
+    source, output = tmp_path / "all.parquet", tmp_path / "clean.parquet"
+    texts = [f"{n:<1000000}" for n in range(40)]
+    pq.write_table(pa.table({"tests": texts}), source, row_group_size=1, compression="none")
+
+    tracemalloc.start()  # PyArrow reads a Python file into Python's memory
+    assert sum(1 for _ in read_documents(source)) == len(texts)
+    peak_bytes = tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+    write_rows(source, None, [True] * len(texts), output)
+
+    assert peak_bytes < 20 << 20
+    assert pq.read_metadata(output).row_group(0).num_rows < 16
+    assert pq.read_table(output)["tests"].to_pylist() == texts

@@ -5,18 +5,28 @@ from __future__ import annotations
 import gzip
 import itertools
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from pathlib import Path
-from typing import IO
+from typing import IO, TYPE_CHECKING
 
 from accord.cli.errors import EXIT_USAGE, CliError
-from accord.grader.formats.documents import is_table, list_data_files, read_documents
+from accord.grader.formats.documents import (
+    is_table,
+    list_data_files,
+    read_documents,
+    read_parquet_batches,
+)
 from accord.grader.formats.fields import Document
 from accord.system.disk import open_replacement
 
+if TYPE_CHECKING:
+    import pyarrow
+
 _JSON_SUFFIXES = (".jsonl", ".json", ".jsonl.gz", ".json.gz")
-_ROWS_PER_GROUP = 64
+_MAX_GROUP_ROWS = 1024
+_MAX_GROUP_BYTES = 8 << 20
+"""A row group of the output is held in memory. It ends once it has this size."""
 
 
 def check_formats(source: Path, output: Path) -> None:
@@ -56,14 +66,37 @@ def _write_parquet(files: Sequence[Path], is_kept: Sequence[bool], file: IO[byte
     """Filter the tables themselves, so that the columns keep their types."""
     import pyarrow.parquet
 
-    flags = iter(is_kept)
     schema = pyarrow.parquet.read_schema(files[0])
+    for path in files:
+        if pyarrow.parquet.read_schema(path) != schema:
+            raise CliError(f"{path} has other columns than {files[0]}. Write a .jsonl file.")
+
     with pyarrow.parquet.ParquetWriter(file, schema) as writer:
-        for path in files:
-            with pyarrow.parquet.ParquetFile(path) as table:
-                if table.schema_arrow != schema:
-                    raise CliError(
-                        f"{path} has other columns than {files[0]}. Write a .jsonl file."
-                    )
-                for batch in table.iter_batches(_ROWS_PER_GROUP):
-                    writer.write_batch(batch.filter(list(itertools.islice(flags, len(batch)))))
+        for group in _group_batches(_filter_batches(files, iter(is_kept))):
+            writer.write_table(pyarrow.Table.from_batches(group))
+
+
+def _filter_batches(
+    files: Sequence[Path], is_kept: Iterator[bool]
+) -> Iterator[pyarrow.RecordBatch]:
+    for path in files:
+        with path.open("rb") as file:
+            for batch in read_parquet_batches(file):
+                if any(flags := list(itertools.islice(is_kept, len(batch)))):
+                    yield batch if all(flags) else batch.filter(flags)
+
+
+def _group_batches(batches: Iterable[pyarrow.RecordBatch]) -> Iterator[list[pyarrow.RecordBatch]]:
+    """Yield the batches of each row group."""
+    group = []
+    row_count = size = 0
+    for batch in batches:
+        group.append(batch)
+        row_count += len(batch)
+        size += batch.nbytes
+        if row_count >= _MAX_GROUP_ROWS or size >= _MAX_GROUP_BYTES:
+            yield group
+            group = []
+            row_count = size = 0
+    if group:
+        yield group

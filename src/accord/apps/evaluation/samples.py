@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from accord.apps.evaluation.spool import Spool
 from accord.grader.errors import DataError, MissingField, locate_errors
 from accord.grader.formats.documents import GENERATIONS_FIELD, ROWS_ROLE, read_documents
 from accord.grader.formats.encodings import convert
@@ -44,8 +45,8 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
     """The sample's position among the samples of its problem, from 1."""
     language: str
     code: Code
-    document: Mapping[str, Any]
-    """The sample's record, which its line of the results file repeats."""
+    read_document: Callable[[], Mapping[str, Any]]
+    """Returns the sample's record, which its line of the results file repeats."""
 
 
 class _Record(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,9 +63,9 @@ class _Record(msgspec.Struct, frozen=True, kw_only=True):
     """Those of the record and of its problem, which may show that the reply starts in its reasoning."""
     is_whole: bool | None
     """For MultiPL-E, whether the reply includes the prompt, if the file says so."""
-    document: Mapping[str, Any]
-    own_problem: tuple[object, object] | None
-    """The prompt and the tests, if the sample is from one of MultiPL-E's files of completions."""
+    read_document: Callable[[], Mapping[str, Any]]
+    read_own_problem: Callable[[], tuple[object, object]] | None
+    """Returns the prompt and the tests, if the sample is from one of MultiPL-E's files of completions."""
 
 
 class SampleReader:
@@ -74,6 +75,7 @@ class SampleReader:
         self._store = store
         self._paths = paths
         self._options = options
+        self._spool = Spool()
         self._counts: Counter[str] = Counter()
         self.has_unopened_reasoning = False
         """True if a reply has seemed to start inside its reasoning, although nothing says so."""
@@ -114,7 +116,7 @@ class SampleReader:
                 if first.tests_digest != problem.tests_digest:
                     message = f"An earlier row has the id {problem.name} too, but other tests."
                     raise row.explain_missing("id", message)
-                for record in _split(document, place, problem.name, reply_name, value):
+                for record in _split(document, place, problem.name, reply_name, value, self._spool):
                     record = msgspec.structs.replace(record, language=problem.language)
                     samples.append(self._build_sample(record, first))
         return samples, len(problems)
@@ -127,7 +129,7 @@ class SampleReader:
                 if not problem_id and document.keys() != {GENERATIONS_FIELD}:
                     raise row.explain_missing("sample_id", "It has no task_id to name its problem.")
                 reply_name, value = row.find_reply(has_problem=False)
-                yield from _split(document, place, problem_id, reply_name, value)
+                yield from _split(document, place, problem_id, reply_name, value, self._spool)
 
     def _match(self, records: Sequence[_Record], path: Path) -> tuple[list[Sample], int]:
         """Stream the problems, and read only those with samples."""
@@ -154,8 +156,8 @@ class SampleReader:
                 prompts = (*record.prompts, document.get("prompt"))
                 record = msgspec.structs.replace(record, prompts=prompts)
                 if not record.problem_id:
-                    line = {"task_id": problem_id, **record.document}
-                    record = msgspec.structs.replace(record, document=line)
+                    line = {"task_id": problem_id, **record.read_document()}
+                    record = msgspec.structs.replace(record, read_document=self._spool.store(line))
                 with locate_errors(record.place):
                     samples[number] = self._build_sample(record, problem)
 
@@ -169,8 +171,8 @@ class SampleReader:
         language = tests.choose_language(
             self._options.language or record.language or problem.language
         )
-        if record.own_problem:
-            tests.check_copy(*record.own_problem)
+        if record.read_own_problem:
+            tests.check_copy(*record.read_own_problem())
 
         reply = record.reply
         tags = self._options.reasoning_tags
@@ -187,7 +189,7 @@ class SampleReader:
             number=self._counts[problem.name],
             language=language,
             code=code,
-            document=record.document,
+            read_document=record.read_document,
         )
 
 
@@ -230,7 +232,7 @@ def _unpack_all_codes(documents: Iterator[tuple[str, Document]]) -> Iterator[tup
 
 
 def _split(
-    document: Document, place: str, problem_id: str, reply_name: str, value: Any
+    document: Document, place: str, problem_id: str, reply_name: str, value: Any, spool: Spool
 ) -> Iterator[_Record]:
     """Yield the one or more samples in a record, whose field ``reply_name`` has ``value``."""
     is_whole = True if reply_name in _WHOLE_PROGRAM_FIELDS else None
@@ -241,6 +243,10 @@ def _split(
     shared = {name: document[name] for name in names if name in document}
     if problem_id and shared.keys() <= {"language"}:
         shared["task_id"] = problem_id
+
+    read_own_problem = None
+    if "tests" in document:
+        read_own_problem = spool.store((document.get("prompt"), document["tests"]))
 
     is_empty_chat = value == [] and reply_name not in (*_WHOLE_PROGRAM_FIELDS, "completions")
     for reply in [value] if is_empty_chat else _list_replies(value):
@@ -253,10 +259,8 @@ def _split(
             is_extracted=reply_name in _EXTRACTED_CODE_FIELDS and "```" not in str(reply),
             prompts=(document.get("prompt"),),
             is_whole=is_whole,
-            document=document if reply is value else line,
-            own_problem=(document.get("prompt"), document["tests"])
-            if "tests" in document
-            else None,
+            read_document=spool.store(document if reply is value else line),
+            read_own_problem=read_own_problem,
         )
 
 

@@ -10,12 +10,15 @@ import zlib
 from collections.abc import Iterator
 from io import BufferedIOBase
 from pathlib import Path
-from typing import Any
+from typing import IO, TYPE_CHECKING, Any
 
 from accord.client.extras import format_install_command
 from accord.grader.errors import DataError, locate_errors
 from accord.grader.formats.encodings import convert, load_json
 from accord.grader.formats.fields import Document, Row
+
+if TYPE_CHECKING:
+    import pyarrow
 
 _GZIP_MAGIC = b"\x1f\x8b"
 _DATA_FILE_PATTERN = re.compile(r"[^.].*\.(jsonl?(\.gz)?|parquet|arrow)")
@@ -25,6 +28,7 @@ _OTHER_FILE_PATTERN = re.compile(
 """MultiPL-E's harness and Hugging Face's ``save_to_disk`` put these files beside the data."""
 _ROWS_PER_READ = 4
 """A row can have a hundred megabytes of tests."""
+_PARQUET_BUFFER_BYTES = 1 << 20
 GENERATIONS_FIELD = "generations"
 """bigcode-evaluation-harness saves a bare list for each problem, which becomes a record with this field."""
 _APPS_QUESTION_PATTERN = "[0-9]*/question.txt"
@@ -138,7 +142,6 @@ def _parse(data: bytes, path: Path, first_line: int) -> Any:
 def _read_table(path: Path) -> Iterator[tuple[str, Any]]:
     try:
         import pyarrow.ipc
-        import pyarrow.parquet
     except ImportError as error:
         raise _error(
             str(path), f"reading it needs PyArrow: {format_install_command('parquet')}"
@@ -146,17 +149,23 @@ def _read_table(path: Path) -> Iterator[tuple[str, Any]]:
 
     with path.open("rb") as file:
         try:
-            if path.suffix == ".arrow":
-                batches = pyarrow.ipc.open_stream(file)
-            else:
-                table = pyarrow.parquet.ParquetFile(file, buffer_size=1 << 20)
-                batches = table.iter_batches(_ROWS_PER_READ)
+            is_arrow = path.suffix == ".arrow"
+            batches = pyarrow.ipc.open_stream(file) if is_arrow else read_parquet_batches(file)
             rows = (
                 batch.slice(n, 1).to_pylist()[0] for batch in batches for n in range(len(batch))
             )
             yield from ((f"{path}, row {number}", row) for number, row in enumerate(rows, 1))
         except pyarrow.ArrowException as error:
             raise _error(str(path), f"it cannot be read: {error}.") from error
+
+
+def read_parquet_batches(file: IO[bytes]) -> Iterator[pyarrow.RecordBatch]:
+    """Yield a Parquet file's rows, a few at a time. Raises ImportError and PyArrow's errors."""
+    import pyarrow.parquet
+
+    # With pre_buffer, PyArrow keeps all that it has read. Each of its threads would keep freed memory.
+    table = pyarrow.parquet.ParquetFile(file, buffer_size=_PARQUET_BUFFER_BYTES, pre_buffer=False)
+    yield from table.iter_batches(_ROWS_PER_READ, use_threads=False)
 
 
 def _error(place: str, problem: str) -> DataError:

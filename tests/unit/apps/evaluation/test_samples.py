@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import tracemalloc
 from pathlib import Path
 from typing import IO, Any
 
@@ -172,7 +173,7 @@ def test_copy_of_multipl_e_with_a_field_test_is_not_taken_for_humaneval(tmp_path
 def test_bigcodes_generations_find_their_problem_by_its_prompt(tmp_path):
     problems = [{**MULTIPL_E, "name": name, "prompt": f"-- {name}\n"} for name in "ab"]
     write(tmp_path, problems, [[["-- b\nx", "-- b y"], ["-- a\nz"]]])
-    assert [(sample.document["task_id"], sample.code.text) for sample in read(tmp_path)] == [
+    assert [(sample.read_document()["task_id"], sample.code.text) for sample in read(tmp_path)] == [
         ("b", "-- b\nx"),
         ("b", "-- b y"),
         ("a", "-- a\nz"),
@@ -238,3 +239,20 @@ def test_earlier_results_are_samples_only_if_their_file_is_named(tmp_path, verdi
     with pytest.raises(DataError, match=r"out.jsonl, line 1: .* earlier evaluation.* Move"):
         count_samples(directory)
     assert count_samples(directory / "out.jsonl") == 1
+
+
+@pytest.mark.parametrize("has_problems_file", [False, True])
+def test_rollouts_that_repeat_their_problem_are_not_kept_in_memory(tmp_path, has_problems_file):
+    problem = {"id": "p", "tests": [{"input": "1" * 500_000, "output": "1"}]}
+    rows = [{**problem, "response": f"print({n})"} for n in range(40)]
+    write(tmp_path, [problem], rows)
+    files = (tmp_path / "p", tmp_path / "s") if has_problems_file else (tmp_path / "s", None)
+    reader = SampleReader(ContentStore(lambda _: {"sha256": "0"}), {}, ReadOptions())
+
+    tracemalloc.start()
+    samples, _ = reader.read(*files)
+    peak_bytes = tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+
+    assert peak_bytes < (tmp_path / "s").stat().st_size * 0.75
+    assert [sample.read_document() for sample in samples] == rows
