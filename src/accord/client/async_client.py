@@ -359,6 +359,7 @@ class AsyncClient:
     stream_batch = _wrap_method(Client.stream_batch)
     extend_batch = _wrap_method(Client.extend_batch)
     close_batch = _wrap_method(Client.close_batch)
+    finished_results = _wrap_method(Client.finished_results)
     batch = _wrap_method(Client.batch)
     wait_batch = _wrap_method(Client.wait_batch)
     batches = _wrap_generator(Client.batches)

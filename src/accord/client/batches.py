@@ -248,6 +248,19 @@ class BatchMethods:
                 self._complete_stdout(result)
             yield result
 
+    def finished_results(
+        self, batch_id: str, indexes: Iterable[int], wait: float = 0.0
+    ) -> list[BatchResult]:
+        """Return up to 100 results of those tasks at ``indexes`` that are done, with ``stdout`` as a preview.
+
+        With ``wait``, block until there is one, for at most that many seconds. The tasks need not have been
+        added yet. Raises NotFound, and Invalid unless there are 1 to 1,000 indexes.
+        """
+        query = {"indexes": ",".join(map(str, indexes)), "wait": wait}
+        path = _batch_path(batch_id) + "/finished"
+        response = self._http.request("GET", path, idempotent=True, extra_time=wait, params=query)
+        return list(map(json.loads, response.content.splitlines()))
+
     def _complete_stdout(self, result: BatchResult) -> None:
         """Replace the start of a result's stdout with all that the server has."""
         path = f"/api/v1/tasks/{quote(result['id'], safe='')}/files/stdout"

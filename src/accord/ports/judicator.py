@@ -369,6 +369,16 @@ class BatchCalls(Protocol):
         It has at most ``limit`` tasks (capped at 100), in any state. Raises NotFound or Invalid.
         """
 
+    @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED, needs_leader=if_waiting)
+    def finished_results(
+        self, batch_id: BatchId, indexes: Sequence[int], wait: float = 0.0
+    ) -> ResultsPage:
+        """Return a page with the results of those of these tasks whose first attempt is done.
+
+        Wait up to ``wait`` seconds (at most 60) until there is one. An index may be that of a task that is
+        yet to be added. Raises NotFound, and Invalid for a bad index or more than 1,000.
+        """
+
 
 @remote(KERNEL_SERVICE)
 class EnvironmentCalls(Protocol):

@@ -629,6 +629,9 @@ service Judicator {
   /** Up to `limit` lines (at most 100), starting at the cursor ("": the beginning). */
   ResultsPage results(1: string batch_id, 2: string cursor, 3: i64 limit) throws (1: Fault fault)
 
+  /** The lines of those of these tasks that are done, after waiting up to `wait` seconds for one. */
+  ResultsPage finished_results(1: string batch_id, 2: list<i64> indexes, 3: double wait = 0) throws (1: Fault fault)
+
   map<Status, i64> counts() throws (1: Fault fault)
 
   /** A Storage document: the storage usage of one user. */

@@ -620,6 +620,28 @@ def _fetch_results_page(
     return services.judicator.results(batch_id, cursor, PAGE_SIZE)
 
 
+class FinishedQuery(QueryModel):
+    """The tasks to wait for."""
+
+    indexes: str = Field(
+        pattern=r"^[0-9]{1,8}(,[0-9]{1,8})*$", description="Their indexes, such as 0,4,5."
+    )
+    wait: float = Field(
+        default=0, ge=0, le=MAX_WAIT_SECONDS, description="Seconds to wait for one of them."
+    )
+
+
+@api.get("/<batch_id>/finished", responses=_RESULTS_OPENAPI, operation_id="get_finished_results")
+def finished(path: BatchPath, query: FinishedQuery) -> Response:
+    """Get up to 100 results of those of these tasks that are done, or wait for the first."""
+    indexes = list(map(int, query.indexes.split(",")))
+    services = current_services()
+    batch_id = get_batch(path.batch_id).batch.id
+    with services.acquire_request_slot(current_caller().user):
+        page = services.judicator.finished_results(batch_id, indexes, query.wait)
+    return Response(b"".join(line + b"\n" for line in page.lines), content_type=NDJSON_TYPE)
+
+
 @api.get(
     "/<batch_id>/events",
     responses=stream_openapi("Events state and done.", EVENT_STREAM_TYPE),

@@ -7,7 +7,7 @@ forget to redact.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -95,6 +95,13 @@ def _results(judicator: Judicator, batch_id: BatchId, cursor: str, limit: int) -
     return _replace(results, lines=tuple(map(_redact_result_line, results.lines)))
 
 
+def _finished_results(
+    judicator: Judicator, batch_id: BatchId, indexes: Sequence[int], wait: float
+) -> ResultsPage:
+    results = judicator.finished_results(batch_id, indexes, wait)
+    return _replace(results, lines=tuple(map(_redact_result_line, results.lines)))
+
+
 def _executors(judicator: Judicator) -> list[Executor]:
     """Return the executors with numbers instead of names. Callers need only their languages."""
     return [
@@ -113,6 +120,7 @@ REDACTORS: Mapping[RemoteCall, Callable[..., Any]] = {
     remote_call_of(Judicator.dead_letters): _dead_letters,
     remote_call_of(Judicator.all_dead_letters): _all_dead_letters,
     remote_call_of(Judicator.results): _results,
+    remote_call_of(Judicator.finished_results): _finished_results,
     remote_call_of(Judicator.executors): _executors,
 }
 """The function that redacts each remote call. Each takes the unrestricted judicator and the call's

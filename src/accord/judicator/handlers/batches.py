@@ -5,7 +5,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import itertools
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 
 import msgspec
@@ -49,12 +50,14 @@ from accord.judicator.handlers.result_export import encode_record, result_record
 from accord.judicator.handlers.schedulability import Schedulability, wait_while_schedulable
 from accord.judicator.handlers.task_reader import MAX_WAIT_SECONDS
 from accord.judicator.handlers.tasks import TaskFactory
+from accord.judicator.loop.watches import name_finishes
 from accord.judicator.records.submissions import Change, problems_of
 from accord.judicator.records.versioned import cas_attempts
 from accord.ports.clock import IdGenerator
 from accord.ports.judicator import BatchCalls, ResultsPage
 
 MAX_TASKS_PER_BATCH = 100_000_000
+MAX_AWAITED_TASKS = 1000
 MAX_LISTED_DEPENDENTS = 10
 """A batch's view lists at most this many of the tasks that depend on it."""
 MAX_BATCH_PAGE_BYTES = 256 << 10
@@ -62,6 +65,7 @@ _BATCHES_PER_READ = 16
 """The limits on a page of batches, and on one read from the store. A batch holds its template and
 parameters, so a short list can be large.
 """
+_TASKS_PER_PAGE = 100
 MAX_RESULTS_PAGE_BYTES = 4 << 20
 """The maximum size of a page of results, which is well below the size limit of an RPC frame."""
 
@@ -369,8 +373,35 @@ class BatchHandler(BatchCalls):
         if cursor and parse_task_id(cursor) != cursor:
             raise Invalid("cursor must come from earlier results.", field="cursor")
         self._get_batch(batch_id)
-        page_size = max(1, min(limit, 100))
+        page_size = max(1, min(limit, _TASKS_PER_PAGE))
         tasks = self._store.batch_tasks(batch_id, (), TaskId(cursor) if cursor else None, page_size)
+        return self._build_results_page(tasks, page_size)
+
+    def finished_results(
+        self, batch_id: BatchId, indexes: Sequence[int], wait: float = 0.0
+    ) -> ResultsPage:
+        if len(indexes) > MAX_AWAITED_TASKS or not all(
+            0 <= n < MAX_TASKS_PER_BATCH for n in indexes
+        ):
+            message = f"Give at most {MAX_AWAITED_TASKS:,} indexes of the batch's tasks."
+            raise Invalid(message, field="indexes")
+
+        seconds = min(finite_or_zero(wait), MAX_WAIT_SECONDS)
+        with self._watchers.watch(name_finishes(batch_id), seconds) as watch:
+            while True:
+                total = self._get_batch(batch_id)[0].total
+                ids = [batch_task_id(batch_id, n) for n in sorted(set(indexes)) if n < total]
+                finished = list(itertools.islice(self._read_finished(ids), _TASKS_PER_PAGE))
+                if finished or not watch.wait():
+                    return self._build_results_page(finished, _TASKS_PER_PAGE)
+
+    def _read_finished(self, ids: Sequence[TaskId]) -> Iterator[Task]:
+        for start in range(0, len(ids), _TASKS_PER_PAGE):
+            page = ids[start : start + _TASKS_PER_PAGE]
+            tasks = self._store.get(page)
+            yield from (tasks[id_] for id_ in page if id_ in tasks and is_done(tasks[id_]))
+
+    def _build_results_page(self, tasks: Sequence[Task], page_size: int) -> ResultsPage:
         lines: list[bytes] = []
         remaining_bytes = MAX_RESULTS_PAGE_BYTES
         for task in tasks:

@@ -12,7 +12,7 @@ from accord.core.model.replica import Replica, ReplicaState
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor, ExecutorState
 from accord.judicator.loop.runner import TurnListener
-from accord.judicator.loop.watches import WatchRegistry
+from accord.judicator.loop.watches import WatchRegistry, name_finishes
 from accord.judicator.records.executors import ExecutorCache
 from accord.judicator.records.result_blobs import ResultBlobs
 from accord.judicator.records.storage_quota import StorageQuota
@@ -105,6 +105,7 @@ class LoopListener(TurnListener):
             *(task.reduces for task in tasks if task.reduces),
         ]
         self._watchers.wake([*batch_ids, *writes.purged, *(task.id for task in tasks)])
+        self._watchers.wake({name_finishes(t.batch) for t in tasks if t.batch and is_done(t)})
         if batch_ids or any(task.has_dependents and is_done(task) for task in tasks):
             self.wake_batch_jobs()
 

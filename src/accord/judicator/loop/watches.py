@@ -9,6 +9,11 @@ from contextlib import contextmanager
 from accord.ports.clock import Clock
 
 
+def name_finishes(batch_id: str) -> str:
+    """Return the target that changes whenever a task of this batch is done."""
+    return f"{batch_id}/finishes"
+
+
 class Watch:
     """One client's subscription to the changes of a task or batch."""
 

@@ -790,6 +790,19 @@ def test_results_come_a_line_a_task_in_order(site: Site) -> None:
     assert expect_error(site.get(f"{batch['links']['results']}?after=x"))["field"] == "after"
 
 
+def test_finished_results_are_those_of_the_named_tasks_that_are_done(site: Site) -> None:
+    batch = submit(site, tasks=[echo(n) for n in range(4)])
+    run_tasks(site, 2)
+    path = f"/api/v1/batches/{batch['id']}/finished"
+
+    response = site.get(f"{path}?indexes=9,3,1,1")
+
+    assert [json.loads(line)["index"] for line in response.data.splitlines()] == [1]
+    assert site.get(f"{path}?indexes=3").data == b""
+    for indexes in ("", "-1", str(1 << 70), ",".join(["1"] * 1001)):
+        assert expect_error(site.get(f"{path}?indexes={indexes}"))["field"] == "indexes"
+
+
 def test_state_event_is_sent_on_change_and_rate_only_on_heartbeat() -> None:
     state = {"counts": {"pending": 1}, "rate": 1.0, "eta": 1.0}
     slower = {**state, "rate": 0.5, "eta": 2.0}
