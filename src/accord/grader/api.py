@@ -148,7 +148,10 @@ class Grader:
         self.__name__ = name  # TRL names a reward's metrics after its function
 
     def grade(self, row: Mapping[str, Any], reply: Reply) -> Reward:
-        """Return the reward of one reply, which runs as one task. Raises what ``grade_batch`` raises."""
+        """Return the reward of one reply, which runs as one task. Raises what ``grade_batch`` raises.
+
+        The tasks of many concurrent calls share a batch. Each call still returns once its own is done.
+        """
         return self.grade_batch([row], [reply])[0]
 
     def grade_batch(

@@ -50,6 +50,17 @@ def test_rewards_are_right_after_a_restart(server, victim):
         assert [reward.value for reward in (*batch.result(), single.result())] == [1, 0] * 3 + [1]
 
 
+@pytest.mark.parametrize("victim", ["judicator", "gateway"])
+def test_calls_that_share_a_batch_get_their_rewards_after_a_restart(server, victim):
+    grader = Grader(server.url)
+    assert grader.grade(ROW, RIGHT).value == 1
+    with ThreadPoolExecutor(12) as pool, Client(server.url) as client:
+        rewards = pool.map(partial(grader.grade, ROW), SLOW_REPLIES * 6)
+        poll_until(lambda: any(task.batch for task in client.list(status="pending")), 60)
+        server.kill(victim)
+        assert [reward.value for reward in rewards] == [1, 0] * 6
+
+
 def test_tests_that_the_server_has_lost_are_uploaded_again(server):
     grader = Grader(server.url, outage_timeout=60)
     assert grader.grade(ROW, RIGHT).value == 1

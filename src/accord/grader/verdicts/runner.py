@@ -7,7 +7,7 @@ import functools
 import logging
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from weakref import WeakSet
 
@@ -34,6 +34,7 @@ from accord.grader.verdicts.outcomes import (
     read_outcome,
     read_task_outcome,
 )
+from accord.grader.verdicts.sharing import BatchSharing, Ticket
 from accord.system.batcher import Batcher
 from accord.system.clock import SystemClock
 
@@ -52,6 +53,8 @@ _HARMLESS_PROBLEM_CODES = USER_PROBLEM_CODES | {"etcd_down"}
 
 class _CallState(msgspec.Struct):
     started_at: float
+    cleanup: ExitStack
+    """Runs once the call no longer reads its tasks."""
     used_ids: list[str] = []
     """Its tasks, batches and uploads."""
     is_explained: bool = False
@@ -193,6 +196,7 @@ class TaskRunner:
         self.client.tolerate_outages(outage_timeout)
         self._evictable: Batcher[str] = Batcher(self._mark_evictable, SystemClock())
         _batchers.add(self._evictable)
+        self._sharing = BatchSharing(self._connect(), ttl, self._evictable.add)
         self._warn = report_wait or log.warning
         self._warnings: Memo[None] = Memo(1)
         self._explained_at = 0.0
@@ -209,10 +213,11 @@ class TaskRunner:
         Afterwards, the server may delete what the block has submitted if the quota gets full. That holds
         after an error too, because another attempt submits new tasks. Only the uploads stay for it.
         """
-        call = _CallState(SystemClock().monotonic())
+        call = _CallState(SystemClock().monotonic(), ExitStack())
         token = _current_call.set(call)
         try:
-            yield
+            with call.cleanup:
+                yield
         except BaseException:
             call.used_ids = [id_ for id_ in call.used_ids if not is_digest(id_)]
             raise
@@ -242,7 +247,8 @@ class TaskRunner:
     ) -> list[SampleResult]:
         """Return the outcome of each task. They run as one batch with this name.
 
-        A single task gets a batch only if there are ``batch_labels``.
+        A single task gets its own batch only if there are ``batch_labels``. It may share one with the tasks
+        of concurrent calls.
         """
         tasks = [task | {"labels": GRADER_LABELS | task.get("labels", {})} for task in tasks]
         labels = {**GRADER_LABELS, **(batch_labels or {})}
@@ -252,7 +258,7 @@ class TaskRunner:
         while pending := [index for index in range(len(tasks)) if index not in outcomes]:
             raise_if_cancelled()
             if len(pending) == 1 and not batch_labels:
-                results = [read_task_outcome(self.run_task(tasks[pending[0]]))]
+                results = [self._run_single(tasks[pending[0]])]
             else:
                 batch_id, results = self._run_batch(name, labels, [tasks[n] for n in pending])
                 labels.setdefault(FOLLOWS_LABEL, batch_id)
@@ -262,6 +268,44 @@ class TaskRunner:
                 outage.wait(f"Task {failure.task_id} has failed: {failure.reason}")
         self.warn_about_sandbox(outcomes.values())
         return [outcomes[index] for index in range(len(tasks))]
+
+    def _run_single(self, fields: Fields) -> SampleResult:
+        if (call := _current_call.get(None)) is None:
+            return read_task_outcome(self.run_task(fields))
+
+        with self._sharing.offer(fields) as ticket:
+            if ticket:
+                call.cleanup.callback(ticket.batch.release)
+                if outcome := self._finish_shared(ticket):
+                    return outcome
+            return read_task_outcome(self.run_task(fields))
+
+    def _finish_shared(self, ticket: Ticket) -> SampleResult | None:
+        """Return the outcome of a task in a shared batch, or None if it has not got into the batch."""
+        try:
+            while not ticket.ended.wait(_POLL_SECONDS) and self._is_advancing(ticket):
+                raise_if_cancelled()
+            raise_if_cancelled()
+        except BaseException:
+            if task_id := ticket.batch.leave(ticket):
+                self._cancel(Client.cancel, task_id)
+            raise
+
+        task_id = ticket.batch.leave(ticket)
+        if ticket.result is None:
+            if not task_id:
+                return None
+            task = self._wait(self.client.get(task_id), self.client.get, Client.cancel)
+            return read_task_outcome(task)
+        if ticket.result["status"] == "cancelled":
+            raise NoVerdict(f"Someone has cancelled {ticket.result['id']}.")
+        return read_outcome(ticket.result)
+
+    def _is_advancing(self, ticket: Ticket) -> bool:
+        """Return whether a call can go on waiting for a shared batch, without asking why it waits."""
+        now = SystemClock().monotonic()
+        has_new_results = now - self._sharing.last_result_at < _POLL_SECONDS
+        return has_new_results and now - ticket.created_at < _LONG_CALL_SECONDS
 
     def run_task(self, fields: Fields, key: str = "") -> Task:
         """Return a task that has a verdict, or that would fail again. ``key`` is for the first attempt."""
