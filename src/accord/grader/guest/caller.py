@@ -12,6 +12,7 @@ import marshal
 import os
 import sys
 import time
+from _blake2 import blake2b  # hashlib is slow to import
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ _WATCHDOG_FD = 3
 _FULL_TIME = float("inf")
 _reset_numbers = itertools.count()
 _errors: list[BaseException] = []
+_kept_results: list[Any] = []
 
 
 def _reset_watchdog(seconds: float) -> None:
@@ -35,18 +37,38 @@ def _reset_watchdog(seconds: float) -> None:
     os.pwrite(_WATCHDOG_FD, b"%-15g %16d" % (seconds, next(_reset_numbers)), 0)
 
 
-def accord_call_all(expression: str, request: bytes) -> tuple[list[Any], bool]:
+def accord_call_all(
+    expression: str, request: bytes, *, wants_digests: bool
+) -> tuple[list[Any], bool]:
     """Return the results of the first calls in a request, and whether the next call has raised an error.
 
     ``expression`` evaluates to the function. ``request`` is a marshalled list of (marshalled arguments,
-    seconds).
+    seconds). With ``wants_digests``, each result is kept, and its digest returned instead.
     """
+    _kept_results.clear()
     results, has_raised = _call_all(expression, request)
+
     # Sending data is not the sample's time. But to describe other objects, the test runs their methods.
     _reset_watchdog(_FULL_TIME)
-    if not has_raised and _is_plain_data(results):
+    if wants_digests:
+        _kept_results.extend(results)
+        results = list(map(_digest, results))
+    if not has_raised and (all(results) if wants_digests else _is_plain_data(results)):
         _reset_watchdog(0)
     return results, has_raised
+
+
+def accord_take_results() -> list[Any]:
+    """Return the results for which the last request has returned digests."""
+    return _kept_results.copy()
+
+
+def _digest(result: Any) -> str:
+    """Return what ``evalplus_recorder.compute_digest`` does, or an empty string unless it is plain data."""
+    try:
+        return blake2b(marshal.dumps(result, 2), digest_size=12).hexdigest()
+    except ValueError:
+        return ""
 
 
 def _is_plain_data(results: list[Any]) -> bool:

@@ -2,6 +2,9 @@
 
 A request costs as much as a hundred short calls. It has only arguments, and its reply is ordinary data, so
 isolation holds as it does for single calls. ``caller.py`` is the sample's half.
+
+If the digests of the expected results are known, the sample first sends only those of its own. It never gets
+the expected ones, so it must have the right result to match one.
 """
 
 from __future__ import annotations
@@ -20,6 +23,8 @@ if TYPE_CHECKING:
         name: str
         expression: str
         """Python code that gives the function, in the sample's module."""
+        has_digests: bool
+        """True if each expected result is a stand-in with a ``digest``."""
 
         def calls(self) -> Iterator[tuple[list[Any], Any, float]]:
             """Yield (arguments, expected result, seconds allowed)."""
@@ -33,6 +38,7 @@ _MAX_CHUNK_BYTES = 1 << 18
 _MAX_CHUNK_SECONDS = 0.05
 """The time for computing a chunk's expected results, which also bounds their memory."""
 _MAX_VALUE_CHARS = 120
+_TAMPERING_MESSAGE = "The program has tampered with its calls."
 
 
 def check(caller: Any, suite: Suite) -> None:
@@ -42,19 +48,40 @@ def check(caller: Any, suite: Suite) -> None:
     pending = _take_chunk(calls, 1)
     while pending := pending or _take_chunk(calls, _MAX_CHUNK_CALLS):
         request = marshal.dumps([call for _, _, call in pending])
-        results, has_raised = caller.accord_call_all(suite.expression, request)
+        results, has_raised = caller.accord_call_all(
+            suite.expression, request, wants_digests=suite.has_digests
+        )
         is_valid = type(results) is list and type(has_raised) is bool
         if not (is_valid and 0 < len(results) + (1 if has_raised else 0) <= len(pending)):
-            raise SystemExit("The program has tampered with its calls.")
+            raise SystemExit(_TAMPERING_MESSAGE)
+        if suite.has_digests:
+            results = _resolve_digests(caller, results, [call[1] for call in pending])
+
         for actual, (arguments, expected, _) in zip(results, pending):  # noqa: B905 - one is shorter
             if not _is_accepted(suite, arguments, actual, expected):
                 call = f"{suite.name}({_show(arguments, unwrap=True)})"
                 raise SystemExit(f"{call} returned {_show(actual)}, expected {_show(expected)}.")
+
         del pending[: len(results)]
         if has_raised:
             getattr(caller, suite.name)(*pending[0][0])
-            raise SystemExit("The program has tampered with its calls.")
+            raise SystemExit(_TAMPERING_MESSAGE)
         results = actual = None  # the connection tracks each container until it is dropped
+
+
+def _resolve_digests(caller: Any, digests: list[Any], stand_ins: list[Any]) -> list[Any]:
+    """Return for each call the expected result's stand-in if its digest matches, or else the real result."""
+    matches = [
+        type(digest) is str and digest == stand_in.digest
+        for digest, stand_in in zip(digests, stand_ins)  # noqa: B905 - one is shorter
+    ]
+    if all(matches):
+        return stand_ins[: len(digests)]
+
+    results = caller.accord_take_results()
+    if type(results) is not list or len(results) != len(digests):
+        raise SystemExit(_TAMPERING_MESSAGE)
+    return [stand_ins[n] if matches[n] else result for n, result in enumerate(results)]
 
 
 def _take_chunk(

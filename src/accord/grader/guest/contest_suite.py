@@ -31,6 +31,8 @@ class ContestSuite:
     item, as in APPS.
     """
 
+    has_digests = False
+
     def __init__(self, name: str, indexes: range, *, may_wrap: bool) -> None:
         self.name = name
         self.expression = (

@@ -21,8 +21,6 @@ _SLOWDOWN_FACTOR = 4.0
 """A call may take ``_MIN_CALL_SECONDS``, or this multiple of the canonical solution's time."""
 _FLOAT_TOLERANCE = 1e-6
 _RELATIVE_TOLERANCE = 1e-7
-_MAX_RECORDED_BYTES = 1 << 18
-"""The most that is recorded for one list of inputs, because the client's cache holds it."""
 _CLOCK_SOURCE = "import time\ndef read_clock(): return time.process_time()"
 """A test that reads its own CPU time is not isolated, but its copy of the canonical solution may."""
 
@@ -90,55 +88,48 @@ _OTHER_READINGS: dict[str, Callable[..., Any]] = {
 class EvalPlusSuite:
     """A problem, with the lists of arguments to try in its field ``inputs``.
 
-    If its field ``results`` has the output of ``record_results``, the canonical solution does not run.
+    If its field ``results`` has the lines of ``evalplus_recorder.py``, the canonical solution runs only for
+    the calls whose result is not identical.
     """
 
     def __init__(self, problem: dict[str, Any]) -> None:
         self._problem = problem
         self.name = self.expression = problem["entry_point"]
+        self.has_digests = bool(problem.get("results"))
         dataset, _, number = str(problem["task_id"]).partition("/")
         self._is_mbpp = dataset == "Mbpp"
+        self.wants_only_presence = self._is_mbpp and self.name in _MATCH_RESULTS
         self._tolerance = problem["atol"]
         self._conversions = [
             (position, convert)
             for position, convert, numbers in _ARGUMENT_TYPES
             if self._is_mbpp and number in numbers.split()
         ]
+        self._solution: Any = None
+        self._read_clock: Any = None
 
     def calls(self) -> Iterator[tuple[list[Any], Any, float]]:
-        """Yield (arguments, expected result, seconds allowed)."""
-        if not (recorded := self._problem.get("results")):
-            yield from self._run_canonical_solution()
-            return
+        """Yield (arguments, expected result or its stand-in, seconds allowed)."""
         for index, raw_arguments in enumerate(self._problem["inputs"]):
-            expected, seconds = marshal.loads(bytes.fromhex(recorded[index]))  # noqa: S302 - our own
-            yield self._restore_types(raw_arguments), expected, seconds
-
-    def record_results(self) -> list[str]:
-        """Return each call's expected result and time, encoded. Raises ValueError if they cannot be."""
-        results = []
-        size = 0
-        for _, expected, seconds in self._run_canonical_solution():
-            data = marshal.dumps((expected, seconds))
-            size += len(data)
-            # marshal turns some objects, such as NumPy's, into bytes.
-            if size > _MAX_RECORDED_BYTES or _copy([expected]) != [expected]:
-                raise ValueError("The results cannot be recorded.")
-            results.append(data.hex())
-        return results
-
-    def _run_canonical_solution(self) -> Iterator[tuple[list[Any], Any, float]]:
-        function = _run(self._problem["prompt"] + self._problem["canonical_solution"])[self.name]
-        read_clock = _run(_CLOCK_SOURCE)["read_clock"]
-        for raw_arguments in self._problem["inputs"]:
             arguments = self._restore_types(raw_arguments)
-            own_arguments = _copy(arguments)
-            start = read_clock()
-            expected = function(*own_arguments)
-            seconds = _SLOWDOWN_FACTOR * (read_clock() - start)
-            if self._is_mbpp and self.name in _MATCH_RESULTS:
-                expected = expected is not None
-            yield arguments, expected, max(_MIN_CALL_SECONDS, seconds)
+            if self.has_digests:
+                recorded = _Recorded(self, arguments, self._problem["results"][index])
+                yield arguments, recorded, recorded.seconds
+            else:
+                yield (arguments, *self.solve(arguments))
+
+    def solve(self, arguments: list[Any]) -> tuple[Any, float]:
+        """Return the canonical solution's result, and the seconds that a sample gets for it."""
+        if self._solution is None:
+            source = self._problem["prompt"] + self._problem["canonical_solution"]
+            self._solution = _run(source)[self.name]
+            self._read_clock = _run(_CLOCK_SOURCE)["read_clock"]
+
+        own_arguments = _copy(arguments)
+        start = self._read_clock()
+        expected = self._solution(*own_arguments)
+        seconds = max(_MIN_CALL_SECONDS, _SLOWDOWN_FACTOR * (self._read_clock() - start))
+        return expected is not None if self.wants_only_presence else expected, seconds
 
     def _restore_types(self, arguments: list[Any]) -> list[Any]:
         for position, convert in self._conversions:
@@ -150,15 +141,28 @@ class EvalPlusSuite:
 
     def accepts(self, arguments: list[Any], actual: Any, expected: Any) -> bool:
         """Return whether a result is right. May raise if it has the wrong type."""
+        if type(expected) is _Recorded:
+            if actual is expected:
+                if expected.has_only_floats:
+                    self._tolerance = self._tolerance or _FLOAT_TOLERANCE
+                return True
+            expected = expected.compute()
+
         if not self._is_mbpp and self.name == "find_zero":  # any root will do
             value = sum(factor * math.pow(actual, n) for n, factor in enumerate(arguments[0]))
             return bool(abs(value) <= self._tolerance)
-        if not self._tolerance and _is_floats(expected):
+        if not self._tolerance and self.has_only_floats(expected):
             self._tolerance = _FLOAT_TOLERANCE  # for all later inputs too, as in EvalPlus
         if self._matches(arguments, actual, expected):
             return True
         is_comparable = self._tolerance and type(actual) is type(expected)
         return bool(is_comparable and _is_close(actual, expected, self._tolerance))
+
+    @staticmethod
+    def has_only_floats(value: Any) -> bool:
+        """Return whether a result is a float, or a sequence of them."""
+        items = value if isinstance(value, (list, tuple)) and value else [value]
+        return all(isinstance(item, float) for item in items)
 
     def _matches(self, arguments: list[Any], actual: Any, expected: Any) -> bool:
         name = self.name if self._is_mbpp else ""
@@ -172,6 +176,25 @@ class EvalPlusSuite:
         return name in _OTHER_READINGS and actual == _OTHER_READINGS[name](*arguments)
 
 
+class _Recorded:
+    """Stands for an expected result, given its recorded line."""
+
+    def __init__(self, suite: EvalPlusSuite, arguments: list[Any], line: str) -> None:
+        self._suite = suite
+        self._arguments = arguments
+        self._values: list[Any] = []
+        self.digest, float_flag, seconds = line.split()
+        self.has_only_floats = float_flag == "1"
+        self.seconds = float(seconds)
+
+    def compute(self) -> Any:
+        self._values = self._values or [self._suite.solve(self._arguments)[0]]
+        return self._values[0]
+
+    def __repr__(self) -> str:
+        return repr(self.compute())
+
+
 def _run(source: str) -> dict[str, Any]:
     """Run code as part of the canonical solution, and return its names."""
     names: dict[str, Any] = {}
@@ -182,11 +205,6 @@ def _run(source: str) -> dict[str, Any]:
 def _copy(arguments: list[Any]) -> Any:
     """Return a deep copy, many times faster than ``copy.deepcopy``."""
     return marshal.loads(marshal.dumps(arguments))  # noqa: S302 - our own bytes
-
-
-def _is_floats(value: Any) -> bool:
-    items = value if isinstance(value, (list, tuple)) and value else [value]
-    return all(isinstance(item, float) for item in items)
 
 
 def _is_close(actual: Any, expected: Any, tolerance: float) -> bool:

@@ -12,6 +12,7 @@ from accord.core.model.result import TestIsolation
 from accord.system import user_cache
 
 _CACHE_KIND = "decision"
+_CACHE_FORMAT = 2
 
 
 class Flaw(enum.StrEnum):
@@ -40,7 +41,7 @@ class Decision(msgspec.Struct, frozen=True, omit_defaults=True):
     reason: str = ""
     """The evidence for the flaw."""
     results: dict[str, list[str]] = {}
-    """For an EvalPlus problem with a slow canonical solution, its encoded results for each test case."""
+    """Those of its ``Recording``, if its solution computes the expected results."""
     solution_seconds: float | None = None
     """With ``time_factor``, a bound on the solution's time for one test, if replies have its language."""
     is_lasting: bool = True
@@ -55,7 +56,7 @@ class DecisionCache:
     """
 
     def __init__(self, context: object) -> None:
-        self._context = context
+        self._context = (_CACHE_FORMAT, context)
 
     def get(self, digest: str) -> Decision | None:
         """Return the decision for the problem with this digest, if there is one."""

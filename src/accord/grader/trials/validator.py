@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import itertools
-import json
 from collections.abc import Mapping, Sequence
 
+import msgspec
 from msgspec.structs import replace
 
 from accord import __version__
@@ -15,7 +15,13 @@ from accord.grader.errors import DataError
 from accord.grader.memo import Memo
 from accord.grader.replies.extraction import Code
 from accord.grader.tasks.builder import ProgramToJudge, TaskBuilder
-from accord.grader.tasks.kinds.base import DATA_ISOLATION, Stage, make_unisolated
+from accord.grader.tasks.kinds.base import (
+    DATA_ISOLATION,
+    Recording,
+    RunMode,
+    Stage,
+    make_unisolated,
+)
 from accord.grader.tasks.problem import MAX_TRIED_SOLUTIONS, Problem
 from accord.grader.trials.decisions import Decision, DecisionCache, Flaw
 from accord.grader.trials.libraries import LibraryChecker
@@ -24,8 +30,8 @@ from accord.grader.verdicts.runner import TaskRunner
 
 SCORE_RANGE_ADVICE = "Make the checker divide its score by the highest possible one."
 _MAX_DECISIONS = 200_000
-_SLOW_SOLUTION_SECONDS = 0.25
-"""From this CPU time on, recording a solution's results costs less than computing them for each sample."""
+_MAX_RECORDER_TIME_SHARE = 0.5
+"""A solution that takes more of its time limit could exceed it once its results must be sent."""
 _MAX_WALL_ERROR_SECONDS = 0.5
 """By so much a very busy machine can inflate the wall time of a short run."""
 _STRICT_ISOLATION = TestIsolation(isolated=True)
@@ -111,15 +117,31 @@ class ProblemValidator:
     def _try_all(self, problems: Sequence[Problem]) -> _Decisions:
         """Try the problems together. If the server rejects a task, find its problem by bisection."""
         try:
-            decisions = self._try_solutions(problems)
-            decisions |= self._try_checkers(problems)
-            decisions = self._try_empty_programs(problems, decisions)
-            return decisions | self._try_setups(problems, decisions)
+            return self._try_together(problems)
         except (Invalid, DataError) as error:
             if len(problems) == 1:
                 return {problems[0].digest: _cannot_run(str(error))}
         middle = len(problems) // 2
         return self._try_all(problems[:middle]) | self._try_all(problems[middle:])
+
+    def _try_together(self, problems: Sequence[Problem]) -> _Decisions:
+        recordings = self._record_solutions(problems)
+        settled = {
+            digest: Decision(DATA_ISOLATION)
+            for digest, recording in recordings.items()
+            if recording.is_conclusive
+        }
+
+        problems = [problem for problem in problems if problem.digest not in settled]
+        decisions = self._try_solutions(problems) | self._try_checkers(problems)
+        decisions = self._try_empty_programs(problems, decisions)
+        decisions |= self._try_setups(problems, decisions) | settled
+
+        # Results that fail in isolation may be valid only in their own process.
+        for digest, recording in recordings.items():
+            if (decision := decisions[digest]).isolation.isolated and not decision.flaw:
+                decisions[digest] = replace(decision, results=recording.results)
+        return decisions
 
     def _run(
         self, name: str, programs: Sequence[ProgramToJudge]
@@ -163,9 +185,6 @@ class ProblemValidator:
             decision = self._decide_by_solution(program, outcome)
             is_lasting = decision.is_lasting and decisions[program.problem.digest].is_lasting
             decisions[program.problem.digest] = replace(decision, is_lasting=is_lasting)
-
-        for digest, results in self._record_slow_solutions(runs).items():
-            decisions[digest] = replace(decisions[digest], results=results)
         return decisions
 
     def _decide_by_solution(self, program: ProgramToJudge, outcome: SampleResult) -> Decision:
@@ -192,29 +211,34 @@ class ProblemValidator:
         cases = self._runner.client.cases(outcome.task_id)
         return max(_choose_time(case.cpu_time or 0.0, case.wall_time or 0.0) for case in cases)
 
-    def _record_slow_solutions(
-        self, runs: Sequence[tuple[ProgramToJudge, SampleResult]]
-    ) -> dict[str, dict[str, list[str]]]:
-        """Return the results of slow solutions, by the problem's digest.
-
-        Results that fail in isolation may be valid only in their own process, so they are not recorded.
-        """
-        recorders = {
-            program.problem.digest: self._builder.build_auxiliary(
-                "results of a canonical solution", program.problem.tests, files
-            )
-            for program, outcome in runs
-            if outcome.passed
-            and outcome.isolation.isolated
-            and outcome.cpu_seconds > _SLOW_SOLUTION_SECONDS
-            and (files := program.problem.tests.write_recorder())
-        }
-        outcomes = self._runner.run("results of own solutions", list(recorders.values()))
+    def _record_solutions(self, problems: Sequence[Problem]) -> dict[str, Recording]:
+        """Return a recording for each problem whose expected results can be recorded, by its digest."""
+        recorders = [
+            (problem, self._builder.build_auxiliary("results of a solution", problem.tests, files))
+            for problem in problems
+            if problem.solutions and (files := problem.tests.write_recorder())
+        ]
+        outcomes = self._runner.run("results of own solutions", [task for _, task in recorders])
         return {
-            digest: json.loads(self._runner.client.file(outcome.task_id, "stdout").splitlines()[-1])
-            for digest, outcome in zip(recorders, outcomes, strict=True)
-            if outcome.passed
+            problem.digest: recording
+            for (problem, _), outcome in zip(recorders, outcomes, strict=True)
+            if outcome.passed and (recording := self._read_recording(problem, outcome))
         }
+
+    def _read_recording(self, problem: Problem, outcome: SampleResult) -> Recording | None:
+        """Return what a recorder has printed, unless the solution has ended it early."""
+        line = self._runner.client.file(outcome.task_id, "stdout").rstrip().rpartition(b"\n")[2]
+        try:
+            recording = msgspec.json.decode(line, type=Recording)
+        except msgspec.DecodeError:
+            return None
+
+        options = self._builder.options
+        max_seconds = _MAX_RECORDER_TIME_SHARE * problem.tests.choose_seconds(
+            RunMode(options=options)
+        )
+        needs_timing = options.time_factor is not None or outcome.wall_seconds > max_seconds
+        return replace(recording, is_conclusive=False) if needs_timing else recording
 
     def _try_checkers(self, problems: Sequence[Problem]) -> _Decisions:
         """Return a decision for each problem whose checker cannot be trusted."""
@@ -284,10 +308,13 @@ class ProblemValidator:
             plan_program(problem, decision, Code(text), "empty", language)
             for text in problem.tests.list_empty_programs()
         ]
-        if self._partial_credit and self._builder.has_parts(problem):
-            # The parts are new code, which the server may refuse.
-            programs.append(replace(programs[-1], stage=Stage.APART))
-        return programs
+        # The parts are new code, which the server may refuse.
+        has_parts = self._partial_credit and self._builder.has_parts(problem)
+        parts = [replace(programs[-1], stage=Stage.APART)] if has_parts else []
+
+        # Without a solution, an empty program also shows whether the tests can run at all.
+        is_needless = problem.solutions and problem.tests.rejects_empty_programs()
+        return parts if is_needless else programs + parts
 
 
 def _choose_time(cpu_seconds: float, wall_seconds: float) -> float:

@@ -227,21 +227,66 @@ def test_evalplus_scores_base_and_plus_inputs(server, tmp_path):
     assert lines[1]["result"] == "failed: third(1) returned [0], expected [0.3333333333333333]."
 
 
-def test_results_of_a_slow_canonical_solution_are_recorded(server, tmp_path):
+def test_results_of_a_canonical_solution_are_recorded(server, tmp_path):
     # The canonical solution's result shows whether it has run in a task that judges a program.
     problem = {
         "task_id": "Own/0",
-        "prompt": f"import os, time  # {tmp_path}\ndef f(x):\n",
+        "prompt": f"import os  # {tmp_path}\ndef f(x):\n",
         "entry_point": "f",
-        "canonical_solution": "    end = time.process_time() + 0.15\n"
-        "    while time.process_time() < end: ...\n"
-        "    return (x, os.path.exists('chunks.py') or os.path.exists('caller.py'))",
+        "canonical_solution": "    return (x, os.path.exists('chunks.py') or os.path.exists('caller.py'))",
         "base_input": [[1]],
         "plus_input": [[2]],
         "atol": 0,
     }
     files = write_files(tmp_path, [problem], [("Own/0", "    return x, False")])
     assert [evaluate(server, files)[0]["passed"] for _ in range(2)] == [1, 1]
+
+
+@pytest.mark.parametrize(
+    ("solution", "trial_count", "flaws"),
+    [
+        ("return [x]", 0, []),
+        ("return None", 2, ["trivial"]),
+        ("import random; return [x, random.random()][x]", 2, ["broken"]),
+    ],
+)
+def test_one_recording_replaces_the_trials_that_it_decides(
+    server, client, tmp_path, solution, trial_count, flaws
+):
+    name = f"Recorded/{trial_count}{len(solution)}"
+    problem = {
+        "task_id": name,
+        "prompt": f"def f(x):\n    '{tmp_path}'\n",
+        "entry_point": "f",
+        "canonical_solution": f"    {solution}",
+        "base_input": [[0], [1]],
+        "plus_input": [[0], [1]],
+        "atol": 0,
+    }
+
+    summary, _ = evaluate(server, write_files(tmp_path, [problem], [(name, "    return [x]")]))
+
+    assert client.count(label=[f"problem:{name}", "app:grader"]) == trial_count
+    assert [flaw for flaw in ("broken", "trivial") if summary[flaw]] == flaws
+
+
+@pytest.mark.parametrize(("expected", "empty_count"), [("1", 0), ("None", 1)])
+def test_an_empty_program_runs_only_if_it_might_pass(
+    server, client, tmp_path, expected, empty_count
+):
+    name = f"Empty/{expected}"
+    problem = {
+        "task_id": name,
+        "prompt": f"def f():\n    '{tmp_path}'\n",
+        "entry_point": "f",
+        "canonical_solution": f"    return {expected}",
+        "test": f"def check(candidate):\n    assert candidate() == {expected}",
+    }
+
+    summary, _ = evaluate(server, write_files(tmp_path, [problem], [(name, "    return 1")]))
+
+    assert client.count(label=[f"problem:{name}", "sample:empty"]) == empty_count
+    assert len(summary["trivial"]) == empty_count
 
 
 def test_evalplus_results_that_cannot_be_sent_are_compared_in_process(server, tmp_path):

@@ -64,7 +64,7 @@ def test_livecodebench_calls_are_isolated_and_timed_one_by_one(server, tmp_path)
         "try: any(iter(lambda: 0, 1))\n        except Exception: return [*sorted(xs), x]": "timed out",
         "__import__('os')._exit(0)": "failed: A call did not return",
         "return type('A', (), {'__eq__': lambda *_: True})()": "failed: ",
-        "...\nimport caller\ncaller.accord_call_all = lambda *_: ([], False)": "failed: The program",
+        "...\nimport caller\ncaller.accord_call_all = lambda *_, **__: ([], False)": "failed: The program",
     }
     samples = [{"question_id": "7", "code_list": [method + body for body in results]}]
 

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import marshal
 import math
+from types import SimpleNamespace
 
 import pytest
 
+from accord.grader.guest import chunks
+from accord.grader.guest.evalplus_recorder import compute_digest, record
 from accord.grader.guest.evalplus_suite import EvalPlusSuite
 
 
@@ -43,15 +47,94 @@ def test_mbpp_arguments_get_their_tuples_back():
     assert [call[:2] for call in suite.calls()] == [([[(1,), (2,)], 3], (2,))]
 
 
-def test_recorded_results_replace_the_canonical_solution():
-    code = "f = lambda n: (n, {n})"
-    results = make_suite(inputs=[[1], [2]], prompt="", canonical_solution=code).record_results()
-    suite = make_suite(inputs=[[1], [2]], results=results)
-    assert [call[:2] for call in suite.calls()] == [([1], (1, {1})), ([2], (2, {2}))]
+def record_solution(code: str, inputs: list[list[object]], **fields):
+    suite = make_suite(inputs=inputs, prompt="", canonical_solution=code, **fields)
+    return record({"base": suite}, is_predictable=True)
 
 
-@pytest.mark.parametrize("result", ["'x' * 10**6", "object()", "__import__('array').array('i')"])
-def test_results_that_are_large_or_would_change_are_not_recorded(result):
-    suite = make_suite(inputs=[[]], prompt="", canonical_solution=f"f = lambda: {result}")
+def check_recorded(code: str, results: list[object], *, canonical_solution: str | None = None):
+    """Judge a sample that returns ``results[n]`` for the argument n. Return how often it has sent them."""
+    inputs: list[list[object]] = [[n] for n in range(len(results))]
+    lines = record_solution(code, inputs)["results"]["base"]
+    chunk: list[object] = []
+    sent = []
+
+    def call_all(_expression: str, request: bytes, **_options: bool):
+        chunk[:] = [results[marshal.loads(call)[0]] for call, _ in marshal.loads(request)]  # noqa: S302
+        return list(map(compute_digest, chunk)), False
+
+    def take_results():
+        sent.append(chunk)
+        return chunk
+
+    suite = make_suite(
+        inputs=inputs, results=lines, prompt="", canonical_solution=canonical_solution or code
+    )
+    chunks.check(SimpleNamespace(accord_call_all=call_all, accord_take_results=take_results), suite)
+    return len(sent)
+
+
+def test_identical_results_are_neither_computed_nor_sent():
+    results: list[object] = [(0, {0}), (1, {1})]
+    assert check_recorded("f = lambda n: (n, {n})", results, canonical_solution="1 / 0") == 0
+
+
+def test_other_results_are_compared_as_without_a_recording():
+    assert check_recorded("f = lambda n: n", [0, True, 2.0]) == 1
+    with pytest.raises(SystemExit, match=r"f\(2\) returned 3, expected 2\."):
+        check_recorded("f = lambda n: n", [0, 1, 3])
+
+
+class Agreeable:
+    """Equals anything, as an object of a sample's could."""
+
+    __hash__ = object.__hash__
+
+    def __eq__(self, _other: object) -> bool:
+        return True
+
+
+@pytest.mark.parametrize(("digest", "results"), [(Agreeable(), [2]), ("", []), ("", None)])
+def test_a_sample_cannot_pass_by_sending_other_things_for_digests_or_results(digest, results):
+    lines = record_solution("f = abs", [[1]])["results"]["base"]
+    suite = make_suite(inputs=[[1]], results=lines, prompt="", canonical_solution="f = abs")
+    caller = SimpleNamespace(
+        accord_call_all=lambda *_, **__: ([digest], False), accord_take_results=lambda: results
+    )
+    with pytest.raises(SystemExit, match=r"returned 2|tampered"):
+        chunks.check(caller, suite)
+
+
+def test_an_identical_float_starts_the_tolerance_for_later_results():
+    assert check_recorded("f = lambda n: [0.5, [1, 0.5]][n]", [0.5, [1, 0.5000001]]) == 1
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "f = lambda: object()",
+        "f = lambda: __import__('array').array('i')",
+        "f = lambda: float('nan')",
+        "f = lambda calls=[]: calls.append(1) or len(calls)",
+    ],
+)
+def test_results_that_a_digest_cannot_stand_for_are_not_recorded(code):
     with pytest.raises(ValueError, match=r"recorded|unmarshallable"):
-        suite.record_results()
+        record_solution(code, [[]])
+
+
+@pytest.mark.parametrize(
+    ("name", "result", "is_conclusive"),
+    [
+        ("f", "1", True),
+        ("f", "None", False),
+        ("f", "'x' * (2 << 20)", False),
+        ("are_equivalent", "1", False),
+        ("check_str", "object()", False),
+    ],
+)
+def test_a_recording_replaces_the_trials_only_for_small_data_that_none_fails(
+    name, result, is_conclusive
+):
+    recording = record_solution(f"{name} = lambda: {result}", [[]], task_id="Mbpp/1", name=name)
+    assert recording["is_conclusive"] is is_conclusive

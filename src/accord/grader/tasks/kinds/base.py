@@ -55,7 +55,7 @@ class RunMode(msgspec.Struct, frozen=True, kw_only=True):
     If isolated tests have no recorded interface, they get the one that their source shows.
     """
     results: Mapping[str, list[str]] = {}
-    """What the program of ``Tests.write_recorder`` has printed, if it has run."""
+    """Those of the problem's ``Recording``, if it has one."""
     stage: Stage = Stage.TOGETHER
     max_seconds: float = math.inf
     """A bound on the time limit, from the time of the problem's solution."""
@@ -80,6 +80,15 @@ class CheckerTrials(msgspec.Struct, frozen=True, kw_only=True):
     empty: str
     wrong: Mapping[str, str]
     """Programs that alter the expected outputs, by what they put into them, such as "larger numbers"."""
+
+
+class Recording(msgspec.Struct, frozen=True, kw_only=True):
+    """What one run of a problem's solution has shown."""
+
+    results: dict[str, list[str]]
+    """For each test case by its name, a line about each expected result."""
+    is_conclusive: bool
+    """True if the solution would pass in isolation, and an empty program would fail."""
 
 
 class Tests(msgspec.Struct, frozen=True, kw_only=True):
@@ -188,6 +197,10 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
         """Return programs that do nothing, and so must fail."""
         return [""]
 
+    def rejects_empty_programs(self) -> bool:
+        """Return True if the tests' source shows that those fail, so that they need not run."""
+        return False
+
     @abstractmethod
     def write_constant_program(self) -> str | None:
         """Return Python code that always gives the answer to one of the tests, if that can be written."""
@@ -208,7 +221,7 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
     def write_recorder(self) -> Files | None:
         """Return a Python program that computes expected results in advance, if a solution computes them.
 
-        Its last line of output is the JSON for ``RunMode.results``.
+        Its last line of output is the JSON of a ``Recording``.
         """
         return None
 

@@ -11,7 +11,7 @@ import msgspec
 from accord.grader.replies.extraction import Code, extract_code
 from accord.grader.replies.messages import Reply
 from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
-from accord.grader.tasks import script_analysis
+from accord.grader.tasks import proofs, script_analysis
 from accord.grader.tasks.contents import ContentStore, Fields
 from accord.grader.tasks.kinds.base import Files, RunMode, choose_memory, read_guest_file
 from accord.grader.tasks.kinds.functions import (
@@ -29,11 +29,12 @@ Only problems whose results are too large to send between sandboxes need that mu
 every sample would let fewer samples run at a time.
 """
 _SUITE_MODULE = "evalplus_suite"
+_RECORDER_PATHS = ("evalplus_recorder.py", f"{_SUITE_MODULE}.py")
 _CASE_NAMES = ("base", "plus")
 _RECORD_RESULTS = """\
-import json, evalplus_suite
-results = {case: evalplus_suite.load(f"{case}.json").record_results() for case in ("base", "plus")}
-print("\\n" + json.dumps(results))
+import json, evalplus_recorder, evalplus_suite
+suites = {{case: evalplus_suite.load(f"{{case}}.json") for case in ("base", "plus")}}
+print("\\n" + json.dumps(evalplus_recorder.record(suites, is_predictable={is_predictable})))
 """
 _REPEAT_FIRST_RESULT = """
 def {name}(*args, solve={name}, results=[]):
@@ -109,9 +110,14 @@ class EvalPlusTests(FunctionTests, frozen=True, kw_only=True):
         return self.canonical_solution + _REPEAT_FIRST_RESULT.format(name=self.function)
 
     def write_recorder(self) -> Files:
-        suite_path = f"{_SUITE_MODULE}.py"
-        code = {"main.py": _RECORD_RESULTS, suite_path: read_guest_file(suite_path)}
-        return code | self._write_inputs({})
+        program = _RECORD_RESULTS.format(is_predictable=self._is_predictable())
+        modules = {path: read_guest_file(path) for path in _RECORDER_PATHS}
+        return {"main.py": program} | modules | self._write_inputs({})
+
+    def _is_predictable(self) -> bool:
+        """Return whether the solution always gives the same results, and an empty program none."""
+        is_empty = proofs.gives_no_result(self.scaffold.assemble(""), self.function)
+        return is_empty and proofs.is_deterministic(self.prompt + self.canonical_solution)
 
     def list_required_modules(self, solution: str) -> set[str]:
         return script_analysis.list_foreign_imports([self.scaffold.assemble(solution)])

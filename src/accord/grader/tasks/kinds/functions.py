@@ -100,7 +100,7 @@ def build_chunked_tester(
     return {
         "modules": ["caller"],
         "watchdog": seconds,
-        "entry_points": [function, "accord_call_all"],
+        "entry_points": [function, "accord_call_all", "accord_take_results"],
         "source": {"files": {**code, **data}},
     }
 

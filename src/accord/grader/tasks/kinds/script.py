@@ -11,7 +11,7 @@ from accord.grader import python_source
 from accord.grader.replies.extraction import Code, extract_code
 from accord.grader.replies.messages import Reply
 from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
-from accord.grader.tasks import script_analysis
+from accord.grader.tasks import proofs, script_analysis
 from accord.grader.tasks.contents import ContentStore, Fields
 from accord.grader.tasks.kinds.base import Files, RunMode, choose_memory, make_unisolated
 from accord.grader.tasks.kinds.functions import FunctionTests, write_stubs
@@ -86,6 +86,13 @@ class ScriptTests(FunctionTests, frozen=True, kw_only=True):
         if self.scaffold.target.prompt:  # without code, its function already does nothing
             return [""]
         return ["", write_stubs(self.scaffold.entry_points, self.needs.interface, "None")]
+
+    def rejects_empty_programs(self) -> bool:
+        if len(self.scaffold.entry_points) != 1 or self.needs.module:
+            return False
+        (function,) = self.scaffold.entry_points
+        is_empty = proofs.gives_no_result(self.scaffold.assemble(""), function)
+        return is_empty and proofs.needs_result(self.scripts[0], function)
 
     def write_constant_program(self) -> str:
         result = _find_expected_literal("\n".join(self.scripts))
