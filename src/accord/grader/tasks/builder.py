@@ -40,6 +40,7 @@ class ProgramToJudge(msgspec.Struct, frozen=True, kw_only=True):
     max_seconds: float = math.inf
     total_seconds: float = math.inf
     """What is left of a reply's ``total_timeout``. Trials have none."""
+    has_few_tasks: bool = False
 
 
 class TaskBuilder:
@@ -128,13 +129,14 @@ class TaskBuilder:
             results=program.results,
             stage=program.stage,
             max_seconds=max(program.max_seconds, _MIN_WALL_SECONDS),
+            has_few_tasks=program.has_few_tasks,
         )
 
     def _get_suite(self, program: ProgramToJudge) -> Fields:
         problem = program.problem
         variant = (program.isolation, bool(program.results), program.stage, program.max_seconds)
         return self._suites.get(
-            f"{problem.tests_digest} {variant}",
+            f"{problem.tests_digest} {variant} {program.has_few_tasks}",
             lambda: problem.tests.build_suite(self._get_mode(program), self.store),
         )
 

@@ -55,29 +55,32 @@ class ContentStore:
         """Return a ``source`` with these texts, by their paths."""
         return {"files": {path: self.add(text) for path, text in files.items()}}
 
-    def add_cases(self, cases: Sequence[Fields]) -> Cases:
+    def add_cases(self, cases: Sequence[Fields], *, has_few_tasks: bool = False) -> Cases:
         """Return the ``cases`` of a problem's tasks. Raises DataError if there are too many.
 
         The contents of ``cases`` are texts. They usually all go into one case pack, so that neither the
-        upload nor a task costs anything for each test.
+        upload nor a task costs anything for each test. Small ones are repeated in each task instead,
+        and somewhat larger ones too if the problem ``has_few_tasks``.
         """
         if len(cases) > MAX_CASES:
             raise _explain_excess(cases)
+
+        max_inline_bytes = _MAX_INLINE_BYTES if has_few_tasks else _MAX_SHARED_INLINE_BYTES
         # A pack has complete limits, and only the server can complete those of a test case.
-        if _is_tiny(cases) or any("limits" in case for case in cases):
-            return self._add_list(cases)
+        if _fit_into(cases, max_inline_bytes) or any("limits" in case for case in cases):
+            return self._add_list(cases, max_inline_bytes)
         return self._add_pack(cases)
 
     def clear(self) -> None:
         """Forget what was uploaded."""
         self._references.clear()
 
-    def _add_list(self, cases: Sequence[Fields]) -> Cases:
+    def _add_list(self, cases: Sequence[Fields], max_inline_bytes: int) -> Cases:
         documents = [_convert_contents(case, self.add) for case in cases]
         data = _encode_json(documents).encode()
         if len(data) > MAX_REQUEST_BYTES:
             raise _explain_excess(cases)
-        return documents if len(data) <= _MAX_SHARED_INLINE_BYTES else self._upload_once(data)
+        return documents if len(data) <= max_inline_bytes else self._upload_once(data)
 
     def _add_pack(self, cases: Sequence[Fields]) -> Cases:
         documents = [_convert_contents(case, _to_inline_content) for case in cases]
@@ -120,13 +123,13 @@ def _convert_contents(case: Fields, convert: Callable[[str], object]) -> Fields:
     return case | converted
 
 
-def _is_tiny(cases: Sequence[Fields]) -> bool:
-    """Return whether the test cases are small enough to be repeated in each task."""
+def _fit_into(cases: Sequence[Fields], max_bytes: int) -> bool:
+    """Return whether the test cases take at most ``max_bytes`` as JSON."""
     # Encoding large tests only to measure them would be slow.
     chars = sum(len(case.get(name, "")) for case in cases for name in _CONTENT_FIELDS)
-    if chars > _MAX_SHARED_INLINE_BYTES:
+    if chars > max_bytes:
         return False
-    return len(_encode_json(cases)) <= _MAX_SHARED_INLINE_BYTES
+    return len(_encode_json(cases)) <= max_bytes
 
 
 def _explain_excess(cases: Sequence[Fields]) -> DataError:

@@ -146,7 +146,8 @@ class ProblemValidator:
     def _run(
         self, name: str, programs: Sequence[ProgramToJudge]
     ) -> list[tuple[ProgramToJudge, SampleResult]]:
-        outcomes = self._runner.run(name, list(map(self._builder.build, programs)))
+        tasks = [self._builder.build(replace(program, has_few_tasks=True)) for program in programs]
+        outcomes = self._runner.run(name, tasks)
         return list(zip(programs, outcomes, strict=True))
 
     def _try_solutions(self, problems: Sequence[Problem]) -> _Decisions:

@@ -115,3 +115,13 @@ def test_a_program_with_its_tests_inside_gets_the_total_timeout_as_its_wall_limi
     row = {"name": "f", "language": "js", "prompt": "function f() {", "tests": "f()"}
     task = build_task(make_program(row, total_seconds=2))
     assert ("total_timeout" in task, task["limits"]["wall"]) == (False, 2)
+
+
+@pytest.mark.parametrize(
+    ("assertions", "has_few_tasks", "is_uploaded"),
+    [(50, False, True), (50, True, False), (999, True, True)],
+)
+def test_small_tests_are_uploaded_only_for_many_tasks(assertions, has_few_tasks, is_uploaded):
+    row = {"tests": [f"assert f({n}) == 1" for n in range(assertions)]}
+    task = build_task(make_program(row, has_few_tasks=has_few_tasks))
+    assert ("sha256" in task["cases"]) is is_uploaded

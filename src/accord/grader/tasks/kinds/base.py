@@ -59,6 +59,8 @@ class RunMode(msgspec.Struct, frozen=True, kw_only=True):
     stage: Stage = Stage.TOGETHER
     max_seconds: float = math.inf
     """A bound on the time limit, from the time of the problem's solution."""
+    has_few_tasks: bool = False
+    """True if so few tasks have these test cases that repeating small ones costs less than an upload."""
 
 
 class Leniency(msgspec.Struct, frozen=True, kw_only=True):

@@ -67,8 +67,10 @@ class FunctionTests(Tests, frozen=True, kw_only=True):
         else:
             access = self.describe_interface(mode.isolation)
             tester["entry_points"] = mode.isolation.entry_points or tester["entry_points"]
+
         cases = [case | access for case in self._list_cases(mode)]
-        return {"cases": store.add_cases(cases), "interactor": tester, **choose_stop_rules(mode)}
+        listed = store.add_cases(cases, has_few_tasks=mode.has_few_tasks)
+        return {"cases": listed, "interactor": tester, **choose_stop_rules(mode)}
 
     def count_cases(self) -> int:
         return len(self.list_whole_cases())
