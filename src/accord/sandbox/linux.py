@@ -456,6 +456,10 @@ class LinuxSandboxProvider:
         scratch = self._scratch if key.disk > MAX_IN_MEMORY_DISK_BYTES else None
         return self._starter.start(key, scratch)
 
+    def stop_spares(self) -> None:
+        """Start no more sandboxes in advance, because no other task follows."""
+        self._pool.keeps_spares = False
+
     def close(self) -> None:
         with self._lock:
             self._pool.close()

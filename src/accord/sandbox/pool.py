@@ -380,6 +380,8 @@ class SandboxPool:
         self._to_destroy: list[RunningSandbox] = []
         self._worker: threading.Thread | None = None
         self._closed = False
+        self.keeps_spares = True
+        """False if no other task follows, for which a sandbox could be started in advance."""
         self.reuse_count = 0
         """The number of tasks that reused an earlier task's sandbox."""
 
@@ -404,7 +406,7 @@ class SandboxPool:
             last = self._used.get(plain_key)
             now = self._clock.monotonic()
             is_busy = last and last.owner == owner and now - last.idle_since < _SPARE_TTL_SECONDS
-            if is_busy and not self._closed:
+            if is_busy and self.keeps_spares and not self._closed:
                 if spare:
                     self._to_destroy.append(self._spares.pop(key.slot).sandbox)
                 self._spare_requests[key.slot] = key
@@ -433,7 +435,7 @@ class SandboxPool:
                 self._to_destroy.append(spare.sandbox)
                 spare = None
             # No spare is started for a sandbox with numpy or the test runner, because that is slow.
-            if owner and not self._closed and not key.preload.imported:
+            if owner and self.keeps_spares and not self._closed and not key.preload.imported:
                 self._spare_requests[key.slot] = spare_key
             self._wake_worker()
         return spare.sandbox if spare is not None else self._start_sandbox(key)

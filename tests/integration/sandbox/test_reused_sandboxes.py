@@ -564,6 +564,15 @@ def test_a_spare_is_made_for_the_next_user(dedicated_provider):
     assert wait_for_spare(dedicated_provider) is not spare
 
 
+def test_no_spare_is_made_if_no_task_follows(dedicated_provider):
+    dedicated_provider.stop_spares()
+    pool = dedicated_provider._pool
+    with pool._changed:  # so that the pool's thread cannot take a request first
+        sandbox = dedicated_provider.open(0, DISK_BYTES, user=USER)
+        assert not pool._spare_requests
+    sandbox.close()
+
+
 def test_an_idle_slot_keeps_only_one_sandbox(dedicated_provider, monkeypatch):
     monkeypatch.setattr("accord.sandbox.pool._SPARE_TTL_SECONDS", 0.05)
     sandbox = dedicated_provider.open(0, DISK_BYTES, user=USER)
