@@ -854,6 +854,12 @@ def _walker_for(hint: Any) -> _Walker | None:
 
 
 def _struct_walker(type_: type[msgspec.Struct]) -> _Walker:
+    # Evaluating annotations is slow, and a command that parses one task needs few of the types.
+    build = functools.cache(functools.partial(_build_struct_walker, type_))
+    return lambda value, path, options: build()(value, path, options)
+
+
+def _build_struct_walker(type_: type[msgspec.Struct]) -> _Walker:
     hints = typing.get_type_hints(type_, include_extras=True)
     walkers = {name: _walker_for(hints[name]) for name in type_.__struct_fields__}
     if type_.__struct_config__.tag_field:
