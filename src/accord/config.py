@@ -1038,7 +1038,7 @@ def _find_unknown_setting(
     values: Mapping[str, Any], struct_type: type[msgspec.Struct], group: str = ""
 ) -> str | None:
     """Return the dotted name of the first setting that ``struct_type`` does not define, or None."""
-    field_types = {field.name: field.type for field in msgspec.structs.fields(struct_type)}
+    field_types = _resolve_types(struct_type)
     for name, value in values.items():
         if name not in field_types or name in INTERNAL_FIELDS.get(group, ()):
             return name
@@ -1060,21 +1060,26 @@ def _is_group(type_: Any) -> bool:
 
 
 def _from_env(env: Mapping[str, str]) -> dict[str, Any]:
+    variables = {name: value for name, value in env.items() if name.startswith("ACCORD_")}
     values: dict[str, Any] = {}
-    for field in msgspec.structs.fields(settings_schema()):
-        prefix = f"ACCORD_{field.name.upper()}"
-        if not _is_group(field.type):
-            if prefix in env:
-                values[field.name] = env[prefix]
+    for table, type_ in _resolve_types(settings_schema()).items():
+        prefix = f"ACCORD_{table.upper()}"
+        if not _is_group(type_):
+            if prefix in variables:
+                values[table] = variables[prefix]
             continue
-        field_types = {setting.name: setting.type for setting in msgspec.structs.fields(field.type)}
-        for variable, value in env.items():
+        for variable, value in variables.items():
             if variable.startswith(prefix + "_"):
                 name = variable[len(prefix) + 1 :].lower()
-                values.setdefault(field.name, {})[name] = parse_setting(
-                    field_types.get(name), value
-                )
+                setting_type = _resolve_types(type_).get(name)
+                values.setdefault(table, {})[name] = parse_setting(setting_type, value)
     return values
+
+
+@functools.cache
+def _resolve_types(struct_type: type[msgspec.Struct]) -> Mapping[str, Any]:
+    """Return the type of each field. Evaluating annotations is a large part of a command's start."""
+    return {field.name: field.type for field in msgspec.structs.fields(struct_type)}
 
 
 def parse_setting(type_: Any, text: str) -> Any:

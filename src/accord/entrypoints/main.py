@@ -10,6 +10,8 @@ from accord.cli.errors import EXIT_UNAVAILABLE, print_error, run_with_error_hand
 from accord.cli.process_list import hide_secret_arguments
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 
+_COMMAND_GC_OBJECTS = 250_000
+
 
 def main() -> NoReturn:
     """Run the command line of this process."""
@@ -24,7 +26,12 @@ def main() -> NoReturn:
         from accord.entrypoints.serve import serve
 
         sys.exit(serve(sys.argv[2:]))
+
+    # The imports of a command are most of its life, so not even one collection should visit them.
+    gc.set_threshold(_COMMAND_GC_OBJECTS)
     hide_secret_arguments()
     from accord.entrypoints.cli import run
 
-    sys.exit(run_with_error_handling(run))
+    exit_code = run_with_error_handling(run)
+    gc.freeze()  # the collections at exit would visit every module
+    sys.exit(exit_code)
