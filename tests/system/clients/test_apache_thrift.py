@@ -351,6 +351,11 @@ class Examples:
         assert [b'"index":0' in line for line in response.lines] == [True]
         assert response.cursor is None
 
+    def finished_results(self) -> None:
+        id_ = self.make_batch()
+        self.client.extend_batch(id_, 0, [msgpack.encode(TASK)], True)
+        assert not self.client.finished_results(id_, [0, 1], 0.0).lines
+
     def make_problem(self) -> str:
         """A problem of ann."""
         name = f"problem-{next(_numbers)}"

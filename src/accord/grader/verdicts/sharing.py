@@ -17,6 +17,7 @@ from accord.client.responses import BatchResult
 from accord.core.model.ids import BatchId, batch_task_id
 from accord.grader.labels import GRADER_LABELS
 from accord.grader.tasks.contents import Fields
+from accord.grader.verdicts.pace import Pace
 from accord.system.clock import SystemClock
 
 BATCH_NAME = "concurrent calls"
@@ -28,14 +29,6 @@ _IDLE_TIMEOUT_SECONDS = 60.0
 """After this time without new tasks, the server closes the batch of a process that has ended."""
 _WAIT_SECONDS = 5.0
 _RETRY_SECONDS = 0.05
-
-_PAUSE_SHARE = 0.1
-"""Between two requests, results gather for this share of the time that the latest have taken."""
-_QUEUED_PAUSE_SHARE = 0.5
-"""The share while earlier tasks are still queued. A pause then leaves no slot idle."""
-_MAX_PAUSE_SECONDS = 0.25
-_LINGER_SHARE = 0.2
-"""New tasks gather for this share of that pause, because calls that end together are followed together."""
 
 _log = logging.getLogger("accord.grader")
 
@@ -65,6 +58,7 @@ class BatchSharing:
         self.client = client
         self.ttl = ttl
         self.mark_evictable = mark_evictable
+        self.pace = Pace()
         self.last_result_at = -math.inf
         """When any of the batches last brought a result, in monotonic seconds."""
         self._lock = threading.Lock()
@@ -100,6 +94,7 @@ class SharedBatch:
     def __init__(self, sharing: BatchSharing) -> None:
         self._sharing = sharing
         self._client = sharing.client
+        self._pace = sharing.pace
         self._changed = threading.Condition()
         self._id = ""
         self._is_open = True
@@ -110,8 +105,6 @@ class SharedBatch:
         """By their index in the batch, including those whose request is under way."""
         self._holder_count = 1
         """The calls that may still read their tasks, and the thread that adds tasks."""
-        self._has_queue = False
-        self._pause_seconds = 0.0
 
     def start(self) -> None:
         threading.Thread(target=self._send_all, name="accord-batch-sender", daemon=True).start()
@@ -192,7 +185,7 @@ class SharedBatch:
                 if not self._unsent:
                     return []
 
-            _pause(self._pause_seconds * _LINGER_SHARE)
+            _pause(self._pace.compute_send_delay(SystemClock().monotonic()))
 
             with self._changed:
                 tickets = [ticket for ticket in self._unsent if ticket in self._waiting]
@@ -212,8 +205,13 @@ class SharedBatch:
             # The server has the tasks before the one that it has rejected.
             self._confirm(tickets[: error.document.get("added", 0)], first_index)
             raise
-        self._has_queue = batch.counts.get("pending", 0) > len(tickets)
         self._confirm(tickets, first_index)
+
+        self._pace.note_send(
+            SystemClock().monotonic(),
+            queued_count=max(batch.counts.get("pending", 0) - len(tickets), 0),
+            awaited_count=len(self._waiting),
+        )
 
     def _confirm(self, tickets: Sequence[Ticket], first_index: int) -> None:
         """Give tickets the ids of their tasks, and cancel those whose calls have left meanwhile."""
@@ -237,7 +235,7 @@ class SharedBatch:
             while indexes := self._list_awaited_indexes():
                 if results := self._client.finished_results(self._id, indexes, _WAIT_SECONDS):
                     self._deliver(results)
-                    _pause(self._pause_seconds)
+                    _pause(self._pace.receive_delay)
                 else:  # a judicator that is stopping responds at once
                     _pause(_RETRY_SECONDS)
         except AccordClientError as error:
@@ -262,9 +260,7 @@ class SharedBatch:
                 ticket.result = result
             self._end(tickets)
 
-        shortest_seconds = now - max(ticket.created_at for ticket in tickets)
-        share = _QUEUED_PAUSE_SHARE if self._has_queue else _PAUSE_SHARE
-        self._pause_seconds = min(shortest_seconds * share, _MAX_PAUSE_SECONDS)
+        self._pace.note_result(now - max(ticket.created_at for ticket in tickets))
 
 
 def _pause(seconds: float) -> None:
