@@ -49,7 +49,7 @@ from accord.client.transport import (
     paginate,
     wait_until_done,
 )
-from accord.client.uploads import upload_all
+from accord.client.uploads import offload_strings, shrink_to_fit, upload_all
 
 _MAX_EXACT_COUNT = 10_000
 _ENVIRONMENTS_PATH = "/api/v1/environments"
@@ -169,7 +169,7 @@ class Client(CourseMethods):
         headers = {"Idempotency-Key": key or new_idempotency_key()}
         request = {
             "headers": headers,
-            "json": self._http.shrink_to_fit(document),
+            "json": shrink_to_fit(self._http, document),
             "extra_time": wait,
         }
         path = "/api/v1/tasks" + (f"?wait={wait:g}" if wait > 0 else "")
@@ -197,7 +197,7 @@ class Client(CourseMethods):
 
         Raises TooLarge, StorageFull, and OSError if a file cannot be read.
         """
-        return dict(self._http.offload_strings(to_json_value(document), temporary=False))
+        return dict(offload_strings(self._http, to_json_value(document), temporary=False))
 
     def upload(
         self, file: str | os.PathLike[str] | IO[bytes], *, sha256: str = "", temporary: bool = False

@@ -21,6 +21,7 @@ from accord.client.transport import (
     paginate,
     wait_until_done,
 )
+from accord.client.uploads import shrink_to_fit
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -72,7 +73,7 @@ class BatchMethods:
             "cushion": cushion,
             **options,
         }
-        body = self._http.shrink_to_fit(_convert_batch_fields(document))
+        body = shrink_to_fit(self._http, _convert_batch_fields(document))
         if body.get("tasks") and len(json.dumps(body)) > MAX_REQUEST_BYTES:
             return self.stream_batch(key=key, **body)
         return self._request_batch(

@@ -13,6 +13,7 @@ from accord.client.options import Content, JsonObject, Source
 from accord.client.responses import AutograderReport
 from accord.client.specs import spec
 from accord.client.transport import new_idempotency_key, paginate
+from accord.client.uploads import shrink_to_fit
 
 _PROBLEMS_PATH = "/api/v1/problems"
 
@@ -30,7 +31,7 @@ class ProblemMethods(BatchMethods):
         test cases first with ``Client.upload``. If another teacher has the name, the problem is stored
         as ``NAME@OWNER``, and you can still call it ``NAME``. Raises Invalid, naming the field.
         """
-        document = self._http.shrink_to_fit(to_json_value(problem))
+        document = shrink_to_fit(self._http, to_json_value(problem))
         return self._request_problem(
             "PUT", _problem_path(name), json=document, extra_time=STORE_TIMEOUT_SECONDS
         )

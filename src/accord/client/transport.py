@@ -5,7 +5,6 @@ Idempotent requests are retried while the gateway is unreachable or unavailable.
 
 from __future__ import annotations
 
-import base64
 import copy
 import functools
 import hashlib
@@ -31,7 +30,6 @@ from accord.client.errors import (
 )
 from accord.client.json_values import to_json_value
 from accord.client.model import Batch, Task
-from accord.client.uploads import upload_all
 
 if TYPE_CHECKING:
     from urllib3 import BaseHTTPResponse
@@ -54,16 +52,6 @@ _MIN_STORE_BYTES_PER_SECOND = 10 << 20
 
 MAX_REQUEST_BYTES = 4 << 20
 """The gateway's limit for a JSON request body."""
-_MAX_INLINE_DOCUMENT_BYTES = MAX_REQUEST_BYTES // 2
-_MAX_INLINE_CHARS = 32 << 10
-"""Strings longer than this are uploaded as blobs. Only file contents can be longer, and the API
-accepts a blob reference in their place.
-"""
-_MAX_INLINE_CASE_CHARS = 200
-"""A test case's strings longer than this are uploaded as blobs. Uploading a shorter string would
-save nothing over its digest.
-"""
-_CASE_CONTENT_FIELDS = ("stdin", "expected", "test")
 
 T = TypeVar("T")
 _encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
@@ -295,25 +283,6 @@ class Transport:
     def renew_upload(self, digest: str) -> bool:
         return self._upload_offset(f"/api/v1/blobs/{digest}") is None
 
-    def shrink_to_fit(self, document: dict[str, Any]) -> dict[str, Any]:
-        """Return a request body that fits the size limit, uploading its large strings if necessary."""
-        if len(json.dumps(document)) <= _MAX_INLINE_DOCUMENT_BYTES:
-            return document
-        files: list[bytes] = []
-        reduced: dict[str, Any] = _extract_strings(document, _MAX_INLINE_CHARS, files)
-        has_case_list = isinstance(reduced.get("cases"), list)  # or else a blob reference
-        if has_case_list and len(json.dumps(reduced)) > _MAX_INLINE_DOCUMENT_BYTES:
-            reduced["cases"] = [_extract_case_strings(case, files) for case in reduced["cases"]]
-        upload_all(self, files, temporary=True)
-        return reduced
-
-    def offload_strings(self, value: Any, *, temporary: bool = True) -> Any:
-        """Upload the long strings in a document, and return it with blob references in their place."""
-        files: list[bytes] = []
-        reduced = _extract_strings(value, _MAX_INLINE_CHARS, files)
-        upload_all(self, files, temporary=temporary)
-        return reduced
-
     def _upload_offset(self, path: str) -> int | None:
         """Return the number of bytes of a blob that the gateway has, or None if it is complete."""
         response = self.request("HEAD", path, idempotent=True, expected=404)
@@ -391,34 +360,6 @@ class Transport:
             if response.status >= 300:
                 self._check_status(Response(response.status, response.headers, response.read()))
             yield from iter_lines(response)
-
-
-def _extract_strings(value: Any, max_chars: int, files: list[bytes]) -> Any:
-    """Return ``value`` with blob references for the strings over ``max_chars``, which go to ``files``."""
-    extract = functools.partial(_extract_strings, max_chars=max_chars, files=files)
-    if (
-        isinstance(value, Mapping)
-        and value.keys() == {"base64"}
-        and len(value["base64"]) > max_chars
-    ):
-        files.append(base64.b64decode(value["base64"]))
-    elif isinstance(value, str) and len(value) > max_chars:
-        files.append(value.encode())
-    elif isinstance(value, Mapping):
-        return {key: extract(inner) for key, inner in value.items()}
-    else:
-        return [*map(extract, value)] if isinstance(value, list | tuple) else value
-    return {"sha256": hashlib.sha256(files[-1]).hexdigest()}
-
-
-def _extract_case_strings(case: dict[str, Any], files: list[bytes]) -> dict[str, Any]:
-    """Extract even short strings of a test case: thousands of them exceed the limit together."""
-    return {
-        name: _extract_strings(value, _MAX_INLINE_CASE_CHARS, files)
-        if name in _CASE_CONTENT_FIELDS
-        else value
-        for name, value in case.items()
-    }
 
 
 TaskOrBatch = TypeVar("TaskOrBatch", Task, Batch)

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import base64
+import functools
 import hashlib
 import io
+import json
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import IO, TYPE_CHECKING
+from typing import IO, Any
 
-if TYPE_CHECKING:
-    from accord.client.transport import Transport
+from accord.client.transport import MAX_REQUEST_BYTES, Transport
 
 # These are the gateway's limits.
 _MAX_LOOKUP_FILES = 1000
@@ -20,6 +21,17 @@ _MAX_SMALL_FILE_BYTES = _MAX_GROUP_BYTES // 2
 
 _STORE_SECONDS = 60.0
 """How long a busy server may take to store a group. It extends the timeout."""
+
+_MAX_INLINE_DOCUMENT_BYTES = MAX_REQUEST_BYTES // 2
+_MAX_INLINE_CHARS = 32 << 10
+"""Strings longer than this are uploaded as blobs. Only file contents can be longer, and the API
+accepts a blob reference in their place.
+"""
+_MAX_INLINE_CASE_CHARS = 200
+"""A test case's strings longer than this are uploaded as blobs. Uploading a shorter string would
+save nothing over its digest.
+"""
+_CASE_CONTENT_FIELDS = ("stdin", "expected", "test")
 
 
 def upload_all(http: Transport, files: Sequence[bytes | Path], *, temporary: bool) -> list[str]:
@@ -51,6 +63,55 @@ def upload_all(http: Transport, files: Sequence[bytes | Path], *, temporary: boo
             params=params,
         )
     return digests
+
+
+def shrink_to_fit(http: Transport, document: dict[str, Any]) -> dict[str, Any]:
+    """Return a request body that fits the size limit, uploading its large strings if necessary."""
+    if len(json.dumps(document)) <= _MAX_INLINE_DOCUMENT_BYTES:
+        return document
+    files: list[bytes] = []
+    reduced: dict[str, Any] = _extract_strings(document, _MAX_INLINE_CHARS, files)
+    has_case_list = isinstance(reduced.get("cases"), list)  # or else a blob reference
+    if has_case_list and len(json.dumps(reduced)) > _MAX_INLINE_DOCUMENT_BYTES:
+        reduced["cases"] = [_extract_case_strings(case, files) for case in reduced["cases"]]
+    upload_all(http, files, temporary=True)
+    return reduced
+
+
+def offload_strings(http: Transport, value: Any, *, temporary: bool) -> Any:
+    """Upload the long strings in a document, and return it with blob references in their place."""
+    files: list[bytes] = []
+    reduced = _extract_strings(value, _MAX_INLINE_CHARS, files)
+    upload_all(http, files, temporary=temporary)
+    return reduced
+
+
+def _extract_strings(value: Any, max_chars: int, files: list[bytes]) -> Any:
+    """Return ``value`` with blob references for the strings over ``max_chars``, which go to ``files``."""
+    extract = functools.partial(_extract_strings, max_chars=max_chars, files=files)
+    if (
+        isinstance(value, Mapping)
+        and value.keys() == {"base64"}
+        and len(value["base64"]) > max_chars
+    ):
+        files.append(base64.b64decode(value["base64"]))
+    elif isinstance(value, str) and len(value) > max_chars:
+        files.append(value.encode())
+    elif isinstance(value, Mapping):
+        return {key: extract(inner) for key, inner in value.items()}
+    else:
+        return [*map(extract, value)] if isinstance(value, list | tuple) else value
+    return {"sha256": hashlib.sha256(files[-1]).hexdigest()}
+
+
+def _extract_case_strings(case: dict[str, Any], files: list[bytes]) -> dict[str, Any]:
+    """Extract even short strings of a test case: thousands of them exceed the limit together."""
+    return {
+        name: _extract_strings(value, _MAX_INLINE_CASE_CHARS, files)
+        if name in _CASE_CONTENT_FIELDS
+        else value
+        for name, value in case.items()
+    }
 
 
 def _find_missing(
