@@ -1523,8 +1523,9 @@ class _Blobs:
             judicator.read_blobs([*digests, missing])
 
     def test_a_group_of_blobs_is_limited(self, judicator: Judicator) -> None:
-        small = self._upload(judicator, b"x")
-        large = self._upload(judicator, bytes(MIB))
+        judicator.put_blobs([b"x"])
+        judicator.put_blobs([bytes(MIB)])
+        small, large = (Digest(hashlib.sha256(data).hexdigest()) for data in (b"x", bytes(MIB)))
         for blobs in ([b""] * 257, [bytes(MIB), b"x"]):
             with pytest.raises(TooLarge):
                 judicator.put_blobs(blobs)

@@ -795,8 +795,8 @@ class Examples:
         self.client.put_blobs([b"\xff\0", b""], "ann")
 
     def read_blobs(self) -> None:
-        digests = [self.make_blob(data).digest for data in (b"\xff\0", b"two")]
-        assert self.client.read_blobs(digests) == [b"\xff\0", b"two"]
+        digests = [self.make_blob(data).digest for data in (b"\xff\0 one", b"and two")]
+        assert self.client.read_blobs(digests) == [b"\xff\0 one", b"and two"]
 
     def blob_size(self) -> None:
         assert self.client.blob_size(self.make_blob(b"twelve bytes").digest).size == 12

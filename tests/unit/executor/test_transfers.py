@@ -121,7 +121,7 @@ class LinkToDyingJudicator(NarrowLink):
 def test_no_call_is_too_large_for_a_slow_link(cluster: VirtualCluster) -> None:
     link = NarrowLink(cluster.judicator, 50_000)
     blob = link.send()
-    source, received = PacedBlobSource(link, link.clock), b""
+    source, received = PacedBlobSource(link, link.clock), b""  # type: ignore[arg-type]
     while part := source.read_blob(blob.digest, len(received), MAX_CHUNK_BYTES):
         received += part
     assert received == DATA

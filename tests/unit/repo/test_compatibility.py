@@ -14,6 +14,8 @@ from tests.support.wire import METHODS, parse
 
 REMOVED_FIELDS = (".has_test_modes", "Workspace.secret")
 """Fields of documents that were removed on purpose, because nothing read them."""
+REMOVED_CALLS = ("keep_blob",)
+"""Calls of older revisions that have been replaced."""
 
 each_release = pytest.mark.parametrize(
     "release",
@@ -41,7 +43,7 @@ def test_recorded_messages_and_documents_keep_their_meaning(release):
     recorded = messages.load(release)
     assert {message.kind for message in recorded} == {"document", "request", "response"}
     for message in recorded:
-        if is_of_older_revision(message):
+        if is_of_older_revision(message) or message.name in REMOVED_CALLS:
             continue
         value = messages.decode(message.kind, message.name, message.data)
         changes = find_changes(message.value, value, f"{message.kind} {message.name}")

@@ -136,7 +136,8 @@ def test_tests_are_uploaded_once_and_only_for_problems_with_samples(tmp_path):
     samples = read(
         write(tmp_path, problems, [{"question_id": "a", "code_list": ["", ""]}]), uploads
     )
-    assert (len(samples), uploads) == (2, [b"1" * 600_000, b"3" * 600_000])
+    [pack] = uploads
+    assert (len(samples), b"1" * 600_000 in pack, b"3" * 600_000 in pack) == (2, True, True)
 
 
 def test_tacos_problems_are_known_by_their_position(tmp_path):
