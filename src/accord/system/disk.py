@@ -92,12 +92,14 @@ def sync_directory(path: Path) -> None:
         os.close(descriptor)
 
 
-def sync_all(paths: Collection[Path], directory: Path) -> None:
+def sync_all(
+    paths: Collection[Path], directory: Path, max_separate_syncs: int = _MAX_SEPARATE_SYNCS
+) -> None:
     """Make files and directories durable that are on the file system of ``directory``. Raises OSError.
 
     Those that have been deleted are skipped.
     """
-    if len(paths) > _MAX_SEPARATE_SYNCS:
+    if len(paths) > max_separate_syncs:
         from accord.system import syscalls  # only Linux has it, and clients use this module too
 
         syscalls.sync_file_system(str(directory))

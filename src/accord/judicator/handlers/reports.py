@@ -110,8 +110,13 @@ class ReportHandler(ReportCalls):
             validate_hello(report, report.hello)
         self._store_progress(report.progress, report.executor)
         is_output_stored = self._store_output(report.output, report.executor)
+
+        completions = self._check_completions(report)
+        if len(completions) < len(report.finished):
+            # The executor sends the other results again only once it has the response.
+            report = msgspec.structs.replace(report, wait=0.0)
         response: ReportResponse | Future[ReportResponse] = self._post(
-            report, self._check_completions(report), is_output_stored=is_output_stored
+            report, completions, is_output_stored=is_output_stored
         )
         return response
 

@@ -29,6 +29,8 @@ from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore,
 from accord.system import disk
 
 _MAX_OPEN_TEMP_FILES = 128
+_MAX_SEPARATE_RENEWAL_SYNCS = 128
+"""Up to 64 blobs are renewed within an executor's report, which must not wait for the whole file system."""
 _MAX_CACHED_PATHS = 2048
 """A lookup needs a blob's path several times, and building one costs more than a system call."""
 
@@ -166,7 +168,7 @@ class FileBlobStore(CheckedBlobStore):
                         _grant_path(path, user).touch()
                         changed.append(path.parent)
                 renewed.append(digest)
-            self._sync(changed)
+            disk.sync_all(dict.fromkeys(changed), self._root, _MAX_SEPARATE_RENEWAL_SYNCS)
         return renewed
 
     def _find_sizes(self, digests: Iterable[Digest]) -> dict[Digest, int]:

@@ -12,6 +12,7 @@ from accord.core.model.spec import Case
 from accord.core.model.user import LOCAL_USER, User
 from accord.judicator.handlers.output_quota import fit_into_quota
 from accord.judicator.records.slow_checks import MAX_PROMPT_BLOBS
+from accord.ports.reports import FinishedReplica
 from tests.support.builders import make_result, make_spec, make_task
 from tests.support.site import Site
 from tests.support.waiting import poll_until
@@ -71,6 +72,24 @@ def test_a_result_with_many_blobs_is_acknowledged_only_when_its_user_has_them_al
     poll_until(report, 30, "the result")
     assert len(get_json(site, task["links"]["self"])["outputs"]) == len(files)
     assert all(blobs.users(digest) == [LOCAL_USER] for digest in files)
+
+
+def test_a_report_whose_result_must_be_sent_again_is_not_held(site: Site) -> None:
+    site.submit(execute={"command": "true"})
+    blobs = site.judicator.context.blobs
+    uploads = [blobs.put([b"%d" % number]) for number in range(MAX_PROMPT_BLOBS + 1)]
+    files = {digest: Content(digest=digest, size=size) for digest, size in uploads}
+    job = site.executor.take()
+    finished = FinishedReplica(
+        task=job.task.id,
+        number=job.number,
+        registration=job.registration,
+        end=make_result(output_files=files),
+    )
+
+    response = site.executor.report(finished=(finished,), wait=1.0)
+
+    assert (response.acknowledged, response.held_seconds) == ((), 0.0)
 
 
 def test_a_reduce_task_that_cannot_get_all_results_fails_and_is_not_retried(site: Site) -> None:
