@@ -82,7 +82,7 @@ def test_a_request_about_many_blobs_is_limited(site: Site, path, body, status) -
 
 
 def test_only_a_put_may_be_larger_than_a_document(tmp_path: Path) -> None:
-    with open_site(tmp_path) as site:
+    with open_site(tmp_path, max_body_bytes=64 << 20) as site:
         response = site.call("POST", "/api/v1/blobs/find", json={"sha256": ["0" * (5 << 20)]})
     assert response.status_code == 413
 
