@@ -52,11 +52,13 @@ def as_reply(code: str) -> dict[str, str]:
 
 
 @contextmanager
-def prepare(provider, files: str | Mapping[str, str], *, with_parent: bool = True) -> Iterator[Any]:
+def prepare(
+    provider, files: str | Mapping[str, str | bytes], *, with_parent: bool = True
+) -> Iterator[Any]:
     preload = Preload(cached=USUAL_MODULES)
     with closing(provider.open(0, DISK_BYTES, user="ann", preload=preload)) as sandbox:
         for name, text in ({"main.py": files} if isinstance(files, str) else files).items():
-            sandbox.write(name, [text.encode()])
+            sandbox.write(name, [text.encode() if isinstance(text, str) else text])
         if with_parent:
             command = Command(
                 argv=("python3", "main.py"),
@@ -139,6 +141,24 @@ MARK = (
 def test_no_code_of_the_task_runs_in_the_parent(files, provider):
     with prepare(provider, files) as sandbox:
         assert run_case(sandbox)[1:] == ("True\n", "")
+
+
+def test_a_nul_does_not_move_code_into_the_prelude(provider):
+    """Before 3.11.4, Python joins such a line with the next."""
+    with prepare(provider, f"#\0\n#\n{MARK}\n") as sandbox:
+        assert not sandbox.has_parent
+
+
+def test_bytecode_under_the_name_of_a_source_file_gets_no_parent(provider):
+    """Its line table can hide all of its lines from a trace function."""
+    write_bytecode = (
+        "import marshal, importlib.util; code = compile('print(1)', 'main.py', 'exec'); "
+        "print((importlib.util.MAGIC_NUMBER + bytes(12) + marshal.dumps(code)).hex())"
+    )
+    bytecode = bytes.fromhex(run_cases(provider, write_bytecode, b"")[0])
+    with prepare(provider, {"main.py": bytecode}) as sandbox:
+        assert not sandbox.has_parent
+        assert run_case(sandbox)[1] == "1\n"
 
 
 def test_a_replaced_builtin_is_not_called_in_the_parent(provider):

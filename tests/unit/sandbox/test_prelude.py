@@ -72,6 +72,12 @@ def test_a_prelude_has_only_imports_of_loaded_modules():
     assert found > 100
 
 
+@pytest.mark.parametrize("separator", ["\r", "\f", "\0"])
+def test_a_prelude_ends_at_a_line_that_python_might_count_differently(separator):
+    source = f"import os\n#{separator}x()\n#\n".encode()
+    assert list_prelude_lines(source, LOADED.__contains__) == ["import os"]
+
+
 def test_only_the_constants_are_calls():
     assert is_call(RUN_SOLUTION)
     assert not list_prelude_lines(f"{RUN_SOLUTION}; x()".encode(), lambda _: True)

@@ -255,6 +255,10 @@ class ProgramRunner:
     def has_parent(self) -> bool:
         return self._parent_command is not None and self.sandbox.has_parent
 
+    @property
+    def has_lost_parent(self) -> bool:
+        return self._parent_command is not None and not self.sandbox.has_parent
+
     def write_source(self) -> None:
         source = self._spec.source
         if source is None:

@@ -23,6 +23,14 @@ USED_BUILTINS = ("__import__", "compile", "exec", "getattr", "int", "open")
 _CALL_LINES = (RAISE_RECURSION_LIMIT, LIFT_DIGIT_LIMIT, RUN_SOLUTION)
 
 
+def is_source_text(source: bytes) -> bool:
+    """Return whether Python reads a file as lines of text.
+
+    It also runs bytecode under any name, and that need not report its lines. All bytecode has a NUL.
+    """
+    return b"\0" not in source
+
+
 def list_prelude_lines(source: bytes, is_loaded: Callable[[str], bool]) -> list[str]:
     r"""Return the first lines of a valid program that are empty, comments, constants of this module, or
     imports of modules that are loaded already.
@@ -32,12 +40,14 @@ def list_prelude_lines(source: bytes, is_loaded: Callable[[str], bool]) -> list[
     >>> list_prelude_lines(b"import os; os.fork()", {"os"}.__contains__)
     []
     """
-    lines = source.splitlines()
-    if any(b"coding" in line for line in lines[:2]):  # Python would read other lines than these
+    lines = source.decode("latin-1").split("\n")
+    if any("coding" in line for line in lines[:2]):  # Python would read other lines than these
         return []
 
     prelude = []
-    for line in (line.decode("ascii", "replace") for line in lines):
+    for line in lines:
+        if not (line.isascii() and line.isprintable()):  # Python might end the line elsewhere
+            break
         modules = _list_imported_modules(line)
         is_import = modules and all(map(is_loaded, modules))
         if not (is_import or line in _CALL_LINES or line[:1] in ("", "#")):

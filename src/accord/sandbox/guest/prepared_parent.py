@@ -26,7 +26,7 @@ import sys
 from accord.sandbox.guest.frames import FrameSocket
 from accord.sandbox.guest.init import WRITABLE_DIRS, answer_largest
 from accord.sandbox.guest.module_cache import REINITIALIZERS, ModuleCache
-from accord.sandbox.guest.prelude import USED_BUILTINS, is_call, list_prelude_lines
+from accord.sandbox.guest.prelude import USED_BUILTINS, is_call, is_source_text, list_prelude_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -57,7 +57,10 @@ class PreparedParent:
         os.dup2(2, _SOCKET_FD)  # a pipe, as a test case has for the record of an exception
 
         self._files = _read_files()
-        self._prelude = list_prelude_lines(self._files[b"main.py"][0], cache.is_loaded)
+        source, _ = self._files[b"main.py"]
+        if not is_source_text(source):
+            _give_up()
+        self._prelude = list_prelude_lines(source, cache.is_loaded)
         self._main_globals = vars(sys.modules["__main__"])
         self._main_frame: FrameType | None = None
         self._watch_main: Callable[[FrameType, str, object], None] | None = None
@@ -78,17 +81,17 @@ class PreparedParent:
         if self._main_frame is None:
             self._main_frame = frame
             return self._trace
-        if event == "line" and self._may_run(frame.f_lineno):
-            return self._trace
 
         try:
+            if event == "line" and self._may_run(frame.f_lineno):
+                return self._trace
             self._serve(self._main_frame)
-        except BaseException:  # noqa: BLE001 - Python would raise it in the program
+        except BaseException:  # noqa: BLE001 - Python would stop tracing, and raise it in the program
             _give_up()
         return None
 
     def _may_run(self, line_number: int) -> bool:
-        if line_number > len(self._prelude):
+        if not 1 <= line_number <= len(self._prelude):
             return False
         if not is_call(self._prelude[line_number - 1]):
             return True
