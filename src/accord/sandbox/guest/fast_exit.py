@@ -28,6 +28,11 @@ _RETURN_OPCODE = compile("", "", "exec").co_code[-2]
 _MAX_INSPECTED_BLOCKS = 300_000
 """With more allocated objects, listing them would raise a program's peak memory."""
 _WEAK_REFERENCES = (ReferenceType, ProxyType, CallableProxyType)
+_BUFFER_TYPES = {
+    "stdin": io.BufferedReader,
+    "stdout": io.BufferedWriter,
+    "stderr": io.BufferedWriter,
+}
 
 
 class FastExit:
@@ -47,16 +52,9 @@ class FastExit:
         self._modules = [name for name in startup_modules if name not in _MODULES_TO_FINALIZE]
         self._c_exit = _ctypes.dlsym(library, "exit_program")
         self._c_exit_if_plain = _ctypes.dlsym(library, "exit_unless_extended")
-        self._stream_ids: set[int] = set()
         self._exits_with_zero = False
         self._has_called_c = False
         self._main_frame: FrameType | None = None
-
-    def note_streams(self) -> None:
-        """Note the standard streams that forks inherit. They need only a flush."""
-        stream: Any
-        for stream in (sys.stdin, sys.stdout, sys.stderr):
-            self._stream_ids.update(map(id, (stream, stream.buffer, stream.buffer.raw)))
 
     def watch_main(self, frame: FrameType, _event: str, _argument: object) -> None:
         """A trace function that keeps the frame of main.py, and removes itself before its first line."""
@@ -82,11 +80,12 @@ class FastExit:
         if gc.callbacks or _thread._count() or sys.getallocatedblocks() > _MAX_INSPECTED_BLOCKS:
             return True
 
+        flushed_ids = {id(layer) for layer in _list_flushed_layers()}
         is_complete = False  # ``gc.freeze`` hides objects
         for obj in gc.get_objects():
             if type(obj) is dict:
                 is_complete |= obj is main.f_globals
-            elif _may_have_finalizer(obj) and id(obj) not in self._stream_ids:
+            elif _may_have_finalizer(obj) and id(obj) not in flushed_ids:
                 return True
         return not is_complete
 
@@ -95,6 +94,26 @@ class FastExit:
             gc.callbacks.clear()
             gc.collect()
             _ctypes.call_function(self._c_exit, (self._has_called_c,))
+
+
+def _list_flushed_layers() -> list[object]:
+    """Return the objects behind the current standard streams that need nothing after ``_try_flush_streams``.
+
+    A stream that the program has replaced is not among them, because nothing has flushed it.
+    """
+    flushed = []
+    for name, buffer_type in _BUFFER_TYPES.items():
+        stream: Any = getattr(sys, name, None)
+        if not _is_plain(stream, io.TextIOWrapper) or not _is_plain(stream.buffer, buffer_type):
+            continue
+        if _is_plain(stream.buffer.raw, io.FileIO):
+            flushed += [stream, stream.buffer, stream.buffer.raw]
+    return flushed
+
+
+def _is_plain(layer: object, cls: type) -> bool:
+    """Return whether an object has exactly this class, and none of its methods is replaced."""
+    return type(layer) is cls and vars(layer).keys() <= {"mode", "name"}
 
 
 def _may_have_finalizer(obj: object) -> bool:

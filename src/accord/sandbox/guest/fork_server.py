@@ -77,7 +77,6 @@ def run_fork_server(
         watch_main = fast_exit.watch_main
         _replace_main_module()
         _open_usual_streams()
-        fast_exit.note_streams()
         os.environb.clear()
         return not has_fork_hooks and not _thread._count()
 
