@@ -17,11 +17,10 @@ HUMANEVAL_STYLE = """
 METADATA = {"author": "someone"}
 def check(candidate):
     import random
-    from copy import deepcopy
     numbers = random.Random(42)
     for _ in range(3):
         xs = [numbers.randint(1, 9) for _ in range(5)]
-        assert math.fabs(candidate(deepcopy(xs)) - sum(xs)) < 1e-4, f"{xs!r}"
+        assert math.fabs(candidate(xs.copy()) - sum(xs)) < 1e-4, f"{xs!r}"
 if __name__ == "__main__":
     check(total)
 """
@@ -30,7 +29,7 @@ if __name__ == "__main__":
 @pytest.mark.parametrize(
     ("test", "libraries"),
     [
-        (HUMANEVAL_STYLE, {"random", "copy", "math"}),
+        (HUMANEVAL_STYLE, {"random", "math"}),
         ("from solution import *\nassert sorted(f('a b').split()) == ['a', 'b']", set()),
         ("try: f(0)\nexcept ValueError: pass\nelse: assert False", set()),
         ("def helper(xs: List[int]): return Counter(xs).most_common()", {"typing", "collections"}),
@@ -65,6 +64,13 @@ def test_usual_tests_are_allowed(test, libraries):
         "from . import math",
         "from solution import __spec__",
         "class A: pass",
+        "type('A', (), {})",
+        "import copy",
+        "deepcopy(f)",
+        "import random as __builtins__",
+        "from solution import f as __builtins__",
+        "def __builtins__(): pass",
+        "try: f()\nexcept ValueError as __builtins__: pass",
         "def g(): yield",
         "async def g(): pass",
         "with f(): pass",

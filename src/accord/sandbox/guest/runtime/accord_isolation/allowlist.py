@@ -3,6 +3,8 @@
 An allowed test can assign to no attribute, and define no class. It can reach only the builtins, modules
 and attributes that are listed here, none of which leads to a container that another test would see. So
 whatever a program returns to such a test, nothing of it is left for the next one.
+
+``type`` is missing because it defines classes, and the module ``copy`` because it sets attributes.
 """
 
 from __future__ import annotations
@@ -21,8 +23,8 @@ if TYPE_CHECKING:
     from typing import Any
 
 _STATEMENTS = (
-    "Module FunctionDef Return Delete Assign AugAssign AnnAssign For While If Raise Try Assert Global "
-    "Nonlocal Expr Pass Break Continue ExceptHandler alias"
+    "Module Return Delete Assign AugAssign AnnAssign For While If Raise Try Assert Global Nonlocal Expr "
+    "Pass Break Continue"
 )
 _EXPRESSIONS = (
     "BoolOp NamedExpr BinOp UnaryOp Lambda IfExp Dict Set ListComp SetComp DictComp GeneratorExp Compare "
@@ -34,11 +36,13 @@ _NODES = frozenset(getattr(_ast, name) for name in f"{_STATEMENTS} {_EXPRESSIONS
     *(base.__subclasses__() for base in _OPERATORS)
 )
 """The syntax that needs no further check. Names, attributes and imports get one."""
+_BINDING_FIELDS = {_ast.FunctionDef: "name", _ast.ExceptHandler: "name", _ast.alias: "asname"}
+"""The other syntax that binds a name. Binding ``__builtins__`` would open a module's private names."""
 
 _FUNCTIONS = (
     "abs all any ascii bin bool bytearray bytes callable chr complex dict divmod enumerate filter float "
     "format frozenset hex int isinstance iter len list map max min next oct ord pow print range repr "
-    "reversed round set slice sorted str sum tuple type zip"
+    "reversed round set slice sorted str sum tuple zip"
 )
 BUILTINS = frozenset(_FUNCTIONS.split()).union(
     name
@@ -49,7 +53,6 @@ _MEMBERS_BY_MODULE = {
     "bisect": "bisect bisect_left bisect_right insort",
     "cmath": "isclose phase polar rect sqrt",
     "collections": "Counter OrderedDict defaultdict deque",
-    "copy": "copy deepcopy",
     "functools": "reduce",
     "heapq": "heapify heappop heappush nlargest nsmallest",
     "itertools": "accumulate chain combinations groupby islice permutations product repeat",
@@ -90,6 +93,9 @@ def list_libraries(source: bytes, program_modules: Collection[str]) -> set[str] 
                 continue
             if type(node) is _ast.Attribute:
                 _require(type(node.ctx) is _ast.Load and node.attr in ATTRIBUTES)
+            elif type(node) in _BINDING_FIELDS:
+                bound_name = getattr(node, _BINDING_FIELDS[type(node)]) or ""
+                _require(not bound_name.startswith("__"))
             elif type(node) is _ast.Name:
                 libraries.update(_check_name(node.id))
             else:
