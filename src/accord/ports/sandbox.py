@@ -113,6 +113,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     """
     processors: int = 0
     """The number of CPUs that the command may use; 0 for all."""
+    shares_cpus: bool = False
+    """True if it works only while another command waits for it. Its CPUs then count as free."""
     record_crash: bool = False
     """If True, the program gets a pipe as descriptor 3 to report how it ended; see
     ``CommandResult.crash_record``.

@@ -259,6 +259,8 @@ class LinuxSandbox:
         started_at = self._clock.monotonic()
         cpus = self._cpu_allocator.acquire(started.pid, command.processors, self._running.last_cpus)
         self._running.last_cpus = cpus
+        if command.shares_cpus:
+            self._cpu_allocator.release(cpus)
         run = CommandRun(
             started,
             meter,
@@ -293,7 +295,8 @@ class LinuxSandbox:
             meter.finish()
             raise
         finally:
-            self._cpu_allocator.release(cpus)
+            if not command.shares_cpus:
+                self._cpu_allocator.release(cpus)
 
         self._running.usage_after_wipe = run.disk_usage if run.wiped else None
         if parent and self._has_run_case:  # the kernel adds the parent's own writes

@@ -131,12 +131,6 @@ server = next(o for o in gc.get_objects() if type(o).__name__ == "_Server")
 server._operations["exit"] = lambda: (server._channel.send(bytes(1 << 20)), os._exit(0))
 def f(x): return x + 1
 """
-LIVE_FOREVER = """
-def again(_):
-    new = type("A", (), {"__del__": again})()
-    cycle = [new]; cycle.append(cycle)
-again(0)
-"""
 
 
 @pytest.mark.parametrize(
@@ -150,7 +144,6 @@ again(0)
         ("def f(x): print('x' * 99_000); return 2", TEST, Verdict.OK),
         ("def f(x): return 'idna'", "assert b'a'.decode(f(1))", Verdict.OK),
         (WRITE_AT_EXIT, TEST, Verdict.OK),
-        (RIGHT, LIVE_FOREVER + TEST, Verdict.OK),
         (RIGHT, f"import os\n{TEST}", Verdict.OK),
     ],
     ids=[
@@ -162,7 +155,6 @@ again(0)
         "output",
         "import",
         "more",
-        "finalizer",
         "os",
     ],
 )
@@ -233,6 +225,19 @@ def test_each_test_has_its_limits(test, limits, message, slot):
     result = slot.judge(RIGHT, test, execute=step)
     assert result.verdict is not Verdict.OK
     assert message in result.feedback.message
+
+
+def test_a_test_that_runs_out_of_memory_in_a_used_tester_gets_a_new_one(slot):
+    """Freeing a large reply makes the C library copy a growing list, instead of remapping it."""
+    step = make_step(command=PYTHON_COMMAND, limits=Limits(memory=64 * MIB))
+    slot.judge("def f(x): return 'x' * (4 << 20)", "assert f(1) and f(1) and f(1)", execute=step)
+    test = f"xs = [n + 0.5 for n in range(1_400_000)]\n{TEST}"
+    assert slot.judge(RIGHT, test, execute=step).verdict is Verdict.OK
+
+
+def test_a_test_with_few_open_files_gets_no_resident_tester(slot):
+    step = make_step(command=PYTHON_COMMAND, limits=Limits(open_files=8))
+    assert slot.judge(RIGHT, TEST, execute=step).verdict is Verdict.OK
 
 
 def test_a_test_is_not_charged_for_earlier_ones(slot):

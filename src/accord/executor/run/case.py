@@ -43,6 +43,7 @@ from accord.executor.run.interactor import Pipes, run_with_report
 from accord.executor.run.outputs import STREAM_NAMES, Outputs
 from accord.executor.run.preload import choose_preload, may_owe_success_to_preload
 from accord.executor.run.program_runner import ProgramRunner, StepOutcome
+from accord.executor.run.resident_tester import TesterOutOfMemory
 from accord.ports.sandbox import Preload
 from accord.sandbox.launch.mounts import FUNCTION_TEST_FILES, HOST_RUNTIME_DIR
 
@@ -347,6 +348,12 @@ def _run_passes(
     )
 
     def run_pass(spec: Spec, mode: TestMode = TestMode()) -> tuple[Result, CheckResult]:
+        try:
+            return run_once(spec, mode)
+        except TesterOutOfMemory:
+            return run_once(spec, mode)
+
+    def run_once(spec: Spec, mode: TestMode) -> tuple[Result, CheckResult]:
         outputs.discard()
         try:
             open_prepared(run, runner, plan)
@@ -406,6 +413,8 @@ def open_prepared(run: Run, runner: ProgramRunner, plan: CasePlan) -> None:
     """Give the runner a sandbox with the prepared program, unless it has one."""
     if run.cleanup_error is not None:
         raise SandboxError(run.cleanup_error)
+    if runner.has_lost_parent:  # the cancellation of later test cases has killed the sandbox
+        runner.clean_up()
     if not runner.is_open:
         runner.open(plan.snapshot)
         if plan.snapshot is None:

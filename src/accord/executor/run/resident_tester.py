@@ -16,6 +16,7 @@ from contextlib import ExitStack, contextmanager
 
 from msgspec.structs import replace
 
+from accord.core.grading.cases import number_of_cases
 from accord.core.grading.checker_protocols import CheckerOutput, InteractionResult
 from accord.core.grading.checks import MAX_CHECKER_OUTPUT_BYTES
 from accord.core.grading.function_tests import HELPERS_PATH, TEST_PATH
@@ -44,7 +45,17 @@ _MAX_KEPT_SECONDS = 5.0
 _IDLE_LIMITS = Limits(cpu=1.0, wall=120.0)
 """The limits between two tests. The slot stops an idle tester sooner."""
 
+_MIN_LIMITS = {"output": MIB, "file": MIB, "open_files": 64}
+"""A test with a lower limit could notice the socket, through which a resident tester reports."""
+
 RunProgram = Callable[[Pipes], StepOutcome]
+
+
+class TesterOutOfMemory(Exception):
+    """A tester has hit its memory limit after earlier tests, which may have fragmented its heap.
+
+    The test must run again, and then gets a new tester. No answer was wrong, so that is no second guess.
+    """
 
 
 def tester_key(task: Task) -> object:
@@ -78,7 +89,8 @@ class TesterHolder:
     ) -> InteractionResult | None:
         """Run the program of ``spec`` against its test. Raises like ``ProgramRunner.execute``.
 
-        Return None, without having started the program, if the test needs a tester of its own.
+        Return None, without having started the program, if the test needs a tester of its own. Also raises
+        TesterOutOfMemory, but only in a task with test cases.
         """
         job = _encode_job(run, spec, tester)
         if job is None:
@@ -92,6 +104,8 @@ class TesterHolder:
         try:
             if self._tester and self._tester.can_serve(key, limits):
                 result = self._tester.interact(run, job, limits, run_program)
+                if result and result.interactor_output.verdict is Verdict.MEMORY_LIMIT:
+                    raise TesterOutOfMemory
             if result is None:
                 self.stop(run)
                 self._tester = _ResidentTester(run, general, limits, key)
@@ -115,11 +129,17 @@ class TesterHolder:
 
 def _encode_job(run: Run, spec: Spec, tester: Spec) -> bytes | None:
     """Return the message for a resident tester, or None unless it may have this test."""
+    task = run.assignment.task
+    limits = tester.execute.limits
+    is_tight = any(getattr(limits, name) < lowest for name, lowest in _MIN_LIMITS.items())
+    if is_tight or tester_key(task) is None or not number_of_cases(task.spec):
+        return None
+
     source = tester.source
     helpers = source.files if source else {}
     has_files = (source and source.zip) or helpers.keys() - {HELPERS_PATH}
     test = spec.execute.stdin
-    if test is None or has_files or tester.execute.env or tester_key(run.assignment.task) is None:
+    if test is None or has_files or tester.execute.env:
         return None
 
     contents = {TEST_PATH: test, **helpers}
@@ -160,6 +180,7 @@ class _ResidentTester:
                 on_start=tester_end.close,
                 on_running=self._start_lap.set_result,
                 processors=run.cpu_count,
+                shares_cpus=True,
                 is_last=True,
             )
 
