@@ -28,7 +28,7 @@ _RETURN_OPCODE = compile("", "", "exec").co_code[-2]
 _MAX_INSPECTED_BLOCKS = 300_000
 """With more allocated objects, listing them would raise a program's peak memory."""
 _WEAK_REFERENCES = (ReferenceType, ProxyType, CallableProxyType)
-_BUFFER_TYPES = {
+_BUFFER_TYPES: dict[str, type] = {
     "stdin": io.BufferedReader,
     "stdout": io.BufferedWriter,
     "stderr": io.BufferedWriter,
