@@ -14,9 +14,10 @@ import msgspec
 
 from accord.config import SandboxSettings
 from accord.core.grading.case_pack import PackReader
+from accord.core.grading.checker_protocols import InteractionResult
 from accord.core.model.ids import TaskId
 from accord.core.model.replica import Phase
-from accord.core.model.result import Content
+from accord.core.model.result import Content, StepResult, Verdict
 from accord.core.model.spec import Environment, Spec
 from accord.executor.cache.compiled import CompileCache
 from accord.executor.cache.environments import EnvironmentSource
@@ -30,7 +31,6 @@ from accord.ports.reports import AssignedReplica
 from accord.ports.sandbox import ImageRoot, MemoryBudget, Sandbox, SandboxProvider
 
 if TYPE_CHECKING:
-    from accord.executor.run.resident_tester import TesterHolder
     from accord.sandbox.container.runtime import Runtime  # slow to import, and rarely needed
 
 NO_CASE_CUTOFF = sys.maxsize
@@ -44,6 +44,22 @@ class ContainerSource(Protocol):
 
         Raises SandboxError if the executor can run no containers, and like ``EnvironmentCache.acquire``.
         """
+
+
+class TesterSource(Protocol):
+    """Provides a slot's resident tester."""
+
+    def interact(
+        self,
+        run: Run,
+        spec: Spec,
+        tester: Spec,
+        run_program: Callable[[tuple[int, int]], tuple[StepResult, Verdict]],
+    ) -> InteractionResult | None:
+        """See ``TesterHolder.interact``."""
+
+    def stop(self, run: Run) -> bool:
+        """See ``TesterHolder.stop``."""
 
 
 class RunContext(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,7 +78,7 @@ class RunContext(msgspec.Struct, frozen=True, kw_only=True):
     sends while the task runs.
     """
     containers: ContainerSource | None = None
-    tester: TesterHolder | None = None
+    tester: TesterSource | None = None
     """Both are None for a run without a server."""
 
 

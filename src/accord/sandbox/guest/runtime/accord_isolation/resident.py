@@ -16,6 +16,7 @@ import gc
 import marshal
 import os
 import sys
+from posix import _exit  # a test may patch that of os
 from types import FunctionType, GeneratorType
 
 from .allowlist import MEMBERS, list_libraries
@@ -42,8 +43,15 @@ _LIVE_TYPES = frozenset((FunctionType, GeneratorType, ProgramConnection))
 """If no such object of a test is left, none of its code can run again."""
 
 
-def serve() -> NoReturn:
+def main() -> NoReturn:
     """Run tests until the executor closes the socket, or this process may have changed."""
+    try:
+        _serve()
+    finally:
+        _exit(1)  # in a fork of the init, Python would go on to run main.py
+
+
+def _serve() -> NoReturn:
     socket = _socket.socket(fileno=_SOCKET_FD)
     stderr_fd = os.dup(2)
     scripts: dict[bytes, Script] = {}
@@ -60,7 +68,7 @@ def serve() -> NoReturn:
                 scripts.clear()
             scripts[job] = script
         elif not is_new:
-            os._exit(0)
+            _exit(0)
         is_new = False
 
         _write_files(files)
@@ -78,7 +86,7 @@ def _receive_job(socket: _socket.socket) -> bytes:
     """Return the next job, and take its pipes as standard input and output."""
     job, ancillary, _, _ = socket.recvmsg(MAX_JOB_BYTES, _socket.CMSG_SPACE(8))
     if not job:
-        os._exit(0)
+        _exit(0)
     for target, fd in enumerate(memoryview(ancillary[0][2]).cast("i")):
         os.dup2(fd, target)
         os.close(fd)
@@ -115,7 +123,7 @@ def _compile_if_allowed(files: dict[str, bytes], options: Options) -> Script | N
 
 def _run_test(options: Options, script: Script | None) -> tuple[bytes, bool]:
     """Return the test's report, and whether all that it has changed is undone."""
-    main = sys.modules["__main__"]
+    main_module = sys.modules["__main__"]
     module_count = len(sys.modules)
     if "random" in sys.modules:
         sys.modules["random"].seed()
@@ -135,7 +143,7 @@ def _run_test(options: Options, script: Script | None) -> tuple[bytes, bool]:
             os.unlink(name)
     except OSError:
         return encoded, False
-    sys.modules["__main__"] = main
+    sys.modules["__main__"] = main_module
     return encoded, len(sys.modules) == module_count
 
 

@@ -3,8 +3,6 @@
 The first argument is a JSON object with the fields of ``Options``; the others are the test's own. The report
 is ``REPORT_START`` and a JSON object, which ``core.grading.function_tests`` reads. An isolated test reports
 on standard error, and one without isolation on standard output.
-
-With ``--resident`` as the only argument, the tests come from a socket instead (see resident.py).
 """
 
 from __future__ import annotations
@@ -33,7 +31,6 @@ if TYPE_CHECKING:
     Report = dict[str, Any]
 
 REPORT_START = b"\0report\0"
-_RESIDENT_OPTION = "--resident"
 _HELPERS_PATH = "accord_helpers.py"
 _PREPARE_NAME = "__before_program__"
 """Without isolation, a test that contains this string runs once more with it as ``__name__``, before the
@@ -449,10 +446,6 @@ def exit_with(report: bytes, report_fd: int, exit_code: int = 0) -> NoReturn:
 def main() -> NoReturn:
     """Run the test and report. The exit code is 1 without a report, or if the program crashed here."""
     try:
-        if sys.argv[1] == _RESIDENT_OPTION:
-            from .resident import serve  # the program's sandbox has no use for it
-
-            serve()
         options = Options()
         run = _PlainRun(options) if options.mode == "plain" else IsolatedRun(options)
         report = run_test(run, options)
