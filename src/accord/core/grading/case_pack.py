@@ -218,7 +218,8 @@ def _decode_uploaded_tests(header: bytes) -> TestSet:
     sizes: dict[Digest, int] = {}
     for path, content in contents_in(tests):
         first_size = sizes.setdefault(content.digest, content.size)
-        if content.inline is not None or content.size < 0 or content.size != first_size:
+        is_stripped = content.inline is None or (content.inline, content.size) == (b"", 0)
+        if not is_stripped or content.size < 0 or content.size != first_size:
             raise Corrupt(f"Its header misstates {path[:100]}.")
     return tests
 

@@ -65,3 +65,14 @@ def test_limits_that_a_test_omits_are_left_to_the_server():
 def test_too_many_tests_are_refused():
     with pytest.raises(DataError, match="too many for one task"):
         ContentStore(refer).add_cases([{}] * (MAX_CASES + 1))
+
+
+def test_the_server_accepts_a_pack_with_empty_texts():
+    packs = []
+    store = ContentStore(lambda file: packs.append(file.read()) or {"sha256": "0"})
+    store.add_cases([{"stdin": "", "expected": LARGE}, {"expected": "", "files": {"a": ""}}])
+
+    (pack,) = packs
+    reader = PackReader(lambda offset, size: pack[offset : offset + size], is_uploaded=True)
+    reader.verify_contents()
+    assert b"".join(reader.chunks(reader.tests.cases[0].stdin)) == b""
