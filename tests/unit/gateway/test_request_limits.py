@@ -128,7 +128,7 @@ def test_document_uploaded_as_a_file_has_the_same_size_limit(wide: Site) -> None
 def test_bodies_buffered_in_memory_count_as_large(
     path: str, kind: str, size: int, wanted: bool
 ) -> None:
-    environ = EnvironBuilder(path, method="POST").get_environ()
+    environ = EnvironBuilder(path, method="PUT" if "/blobs/" in path else "POST").get_environ()
     environ |= {"CONTENT_TYPE": kind, "CONTENT_LENGTH": str(size)}
     request = Request(environ)
     assert (has_long_body(request) and not is_body_streamed(request)) is wanted
