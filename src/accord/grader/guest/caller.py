@@ -64,7 +64,7 @@ def accord_take_results() -> list[Any]:
 
 
 def _digest(result: Any) -> str:
-    """Return what ``evalplus_recorder.compute_digest`` does, or an empty string unless it is plain data."""
+    """Return what ``EvalPlusSuite.compute_digest`` does, or an empty string unless it is plain data."""
     try:
         return blake2b(marshal.dumps(result, 2), digest_size=12).hexdigest()
     except ValueError:

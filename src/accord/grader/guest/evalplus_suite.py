@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import marshal
 import math
+from _blake2 import blake2b  # hashlib is slow to import
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -107,13 +108,15 @@ class EvalPlusSuite:
         ]
         self._solution: Any = None
         self._read_clock: Any = None
+        self._replayed_count: int | None = None
+        """How many calls a new solution has got in order, once a result has differed from its digest."""
 
     def calls(self) -> Iterator[tuple[list[Any], Any, float]]:
         """Yield (arguments, expected result or its stand-in, seconds allowed)."""
         for index, raw_arguments in enumerate(self._problem["inputs"]):
             arguments = self._restore_types(raw_arguments)
             if self.has_digests:
-                recorded = _Recorded(self, arguments, self._problem["results"][index])
+                recorded = _Recorded(self, index, self._problem["results"][index])
                 yield arguments, recorded, recorded.seconds
             else:
                 yield (arguments, *self.solve(arguments))
@@ -130,6 +133,26 @@ class EvalPlusSuite:
         expected = self._solution(*own_arguments)
         seconds = max(_MIN_CALL_SECONDS, _SLOWDOWN_FACTOR * (self._read_clock() - start))
         return expected is not None if self.wants_only_presence else expected, seconds
+
+    def solve_again(self, index: int, digest: str) -> Any:
+        """Return the result of the call with this index and recorded digest. The indexes must ascend."""
+        inputs = self._problem["inputs"]
+        if self._replayed_count is None:
+            expected = self.solve(self._restore_types(inputs[index]))[0]
+            if self.compute_digest(expected) == digest:
+                return expected
+            # The result may depend on the calls that were left out.
+            self._solution, self._replayed_count = None, 0
+
+        for raw_arguments in inputs[self._replayed_count : index + 1]:
+            expected = self.solve(self._restore_types(raw_arguments))[0]
+        self._replayed_count = index + 1
+        return expected
+
+    @staticmethod
+    def compute_digest(result: Any) -> str:
+        """Return the digest that ``caller.py`` gives identical data. Raises ValueError for other objects."""
+        return blake2b(marshal.dumps(result, 2), digest_size=12).hexdigest()
 
     def _restore_types(self, arguments: list[Any]) -> list[Any]:
         for position, convert in self._conversions:
@@ -179,16 +202,18 @@ class EvalPlusSuite:
 class _Recorded:
     """Stands for an expected result, given its recorded line."""
 
-    def __init__(self, suite: EvalPlusSuite, arguments: list[Any], line: str) -> None:
+    def __init__(self, suite: EvalPlusSuite, index: int, line: str) -> None:
         self._suite = suite
-        self._arguments = arguments
+        self._index = index
         self._values: list[Any] = []
-        self.digest, float_flag, seconds = line.split()
+        self.digest, float_flag, seconds, self._kept = line.split(" ")
         self.has_only_floats = float_flag == "1"
         self.seconds = float(seconds)
 
     def compute(self) -> Any:
-        self._values = self._values or [self._suite.solve(self._arguments)[0]]
+        if self._kept:
+            return marshal.loads(bytes.fromhex(self._kept))  # noqa: S302 - our own bytes
+        self._values = self._values or [self._suite.solve_again(self._index, self.digest)]
         return self._values[0]
 
     def __repr__(self) -> str:

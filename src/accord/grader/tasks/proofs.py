@@ -18,10 +18,17 @@ _PURE_MODULES = frozenset(
         "typing",
     )
 )
-_IMPURE_NAMES = frozenset(
-    ("open", "input", "eval", "exec", "__import__", "id", "hash", "set", "frozenset")
+_REFLECTIVE_NAMES = frozenset(
+    (
+        *("eval", "exec", "getattr", "setattr", "globals", "locals", "vars"),
+        *("builtins", "__builtins__", "__import__"),
+    )
 )
+"""With these, code can use and bind names that its source does not show."""
+_IMPURE_NAMES = _REFLECTIVE_NAMES | {"open", "input", "id", "hash", "set", "frozenset", "__name__"}
 """The order of a set depends on its process's hash seed."""
+_VIEW_METHODS = ("keys", "items")
+"""The operators of their results return sets."""
 _EXIT_NAMES = frozenset(("exit", "quit", "SystemExit", "sys", "os", "unittest", "pytest"))
 """With these, a test could end early without failing."""
 _STUB_STATEMENTS = (ast.Pass, ast.Import, ast.ImportFrom)
@@ -38,6 +45,8 @@ def is_deterministic(program: str) -> bool:
         if isinstance(node, ast.Set | ast.SetComp):
             return False
         if isinstance(node, ast.Name) and node.id in _IMPURE_NAMES:
+            return False
+        if isinstance(node, ast.Attribute) and node.attr in _VIEW_METHODS:
             return False
         is_import = isinstance(node, ast.Import | ast.ImportFrom)
         if is_import and not python_source.list_imports(node) <= _PURE_MODULES:
@@ -73,7 +82,7 @@ def needs_result(script: str, function: str) -> bool:
     for node in python_source.list_nodes(tree):
         if isinstance(node, ast.Return | ast.Yield | ast.YieldFrom | ast.Raise):
             return False
-        if isinstance(node, ast.Name) and node.id in _EXIT_NAMES:
+        if isinstance(node, ast.Name) and node.id in _EXIT_NAMES | _REFLECTIVE_NAMES:
             return False
         if isinstance(node, ast.alias) and node.asname:
             return False

@@ -314,7 +314,8 @@ class ProblemValidator:
         parts = [replace(programs[-1], stage=Stage.APART)] if has_parts else []
 
         # Without a solution, an empty program also shows whether the tests can run at all.
-        is_needless = problem.solutions and problem.tests.rejects_empty_programs()
+        is_shown = problem.solutions and decision.isolation.isolated
+        is_needless = is_shown and problem.tests.rejects_empty_programs()
         return parts if is_needless else programs + parts
 
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from accord.grader.guest import chunks
-from accord.grader.guest.evalplus_recorder import compute_digest, record
+from accord.grader.guest.evalplus_recorder import record
 from accord.grader.guest.evalplus_suite import EvalPlusSuite
 
 
@@ -61,7 +61,7 @@ def check_recorded(code: str, results: list[object], *, canonical_solution: str 
 
     def call_all(_expression: str, request: bytes, **_options: bool):
         chunk[:] = [results[marshal.loads(call)[0]] for call, _ in marshal.loads(request)]  # noqa: S302
-        return list(map(compute_digest, chunk)), False
+        return list(map(EvalPlusSuite.compute_digest, chunk)), False
 
     def take_results():
         sent.append(chunk)
@@ -83,6 +83,18 @@ def test_other_results_are_compared_as_without_a_recording():
     assert check_recorded("f = lambda n: n", [0, True, 2.0]) == 1
     with pytest.raises(SystemExit, match=r"f\(2\) returned 3, expected 2\."):
         check_recorded("f = lambda n: n", [0, 1, 3])
+
+
+def test_a_tiny_result_is_not_computed_again():
+    assert check_recorded("f = lambda n: n / 3", [0.0, 0.3333333], canonical_solution="1 / 0") == 1
+
+
+def test_a_solution_with_state_gets_the_calls_that_were_left_out():
+    code = "f = lambda n, seen=[]: [seen.clear() if n == 0 else seen.append(n), len(seen)] * 9"
+    right: list[object] = [[None, count] * 9 for count in (0, 1, 2.0, 3, 4.0)]
+    assert check_recorded(code, right) == 1
+    with pytest.raises(SystemExit, match=r"f\(2\) returned"):
+        check_recorded(code, [*right[:2], right[1]])
 
 
 class Agreeable:
@@ -115,6 +127,7 @@ def test_an_identical_float_starts_the_tolerance_for_later_results():
         "f = lambda: object()",
         "f = lambda: __import__('array').array('i')",
         "f = lambda: float('nan')",
+        "f = lambda: [{1: (b'x',)}]",
         "f = lambda calls=[]: calls.append(1) or len(calls)",
     ],
 )
@@ -138,3 +151,7 @@ def test_a_recording_replaces_the_trials_only_for_small_data_that_none_fails(
 ):
     recording = record_solution(f"{name} = lambda: {result}", [[]], task_id="Mbpp/1", name=name)
     assert recording["is_conclusive"] is is_conclusive
+
+
+def test_many_small_results_need_a_trial_too():
+    assert not record_solution("f = lambda: 'x' * 100_000", [[]] * 20)["is_conclusive"]

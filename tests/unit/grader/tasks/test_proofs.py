@@ -36,6 +36,7 @@ def test_a_plain_assertion_on_a_result_needs_one(script):
         "try: assert f(1) == 1\nexcept AssertionError: pass",
         "while not f(1): pass\nassert f(1) == 1",
         "def wait():\n    while not f(1): pass\nwait()\nassert f(1) == 1",
+        "exec('f = abs')\nassert f(1) == 1",
         "exit(0)\nassert f(1) == 1",
         "from sys import exit as stop\nstop(0)\nassert f(1) == 1",
         CHECK.format("pass"),
@@ -67,7 +68,14 @@ def test_an_empty_program_may_get_its_function_from_elsewhere(program, function)
 
 @pytest.mark.parametrize(
     "program",
-    ["def f():\n    import time", "from os import getpid", "f = set", "f = lambda: open('a')"],
+    [
+        "def f():\n    import time",
+        "from os import getpid",
+        "f = set",
+        "f = lambda: open('a')",
+        "f = lambda d: [*d.keys() - [1]]",
+        "assert __name__ != 'main'",
+    ],
 )
 def test_a_solution_that_may_depend_on_its_process_is_not_deterministic(program):
     assert not proofs.is_deterministic(program)
