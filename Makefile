@@ -46,6 +46,7 @@ RELEASE := $(DEV) $(VENV)/.clients $(GROUP)release $(GROUP)dist
 # What make test runs beside the unit tests, and make test-gate leaves out.
 CORE_TESTS := tests/e2e/test_readme.py \
   tests/integration/sandbox/test_sandbox.py tests/integration/sandbox/test_attacks.py \
+  tests/integration/executor/test_prepared_cases.py tests/integration/executor/test_resident_tester.py::test_the_tester_stays_after_a_usual_test \
   tests/integration/stores/test_store.py::TestSqliteStore tests/integration/stores/test_blobs.py::TestFileBlobs \
   tests/integration/stores/test_old_formats.py::TestSqlite tests/integration/repo/test_docs.py tests/integration/repo/test_tree.py
 DIRS := .

@@ -68,11 +68,8 @@ def test_too_many_tests_are_refused():
 
 
 def test_the_server_accepts_a_pack_with_empty_texts():
-    packs = []
-    store = ContentStore(lambda file: packs.append(file.read()) or {"sha256": "0"})
-    store.add_cases([{"stdin": "", "expected": LARGE}, {"expected": "", "files": {"a": ""}}])
+    [data] = read_uploads([{"stdin": "", "expected": LARGE}, {"expected": "", "files": {"a": ""}}])
 
-    (pack,) = packs
-    reader = PackReader(lambda offset, size: pack[offset : offset + size], is_uploaded=True)
-    reader.verify_contents()
-    assert b"".join(reader.chunks(reader.tests.cases[0].stdin)) == b""
+    pack = PackReader(lambda offset, size: data[offset : offset + size], is_uploaded=True)
+    pack.verify_contents()
+    assert b"".join(pack.chunks(pack.tests.cases[1].files["a"])) == b""
