@@ -142,7 +142,8 @@ class EvalPlusSuite:
             if self.compute_digest(expected) == digest:
                 return expected
             # The result may depend on the calls that were left out.
-            self._solution, self._replayed_count = None, 0
+            self._solution = None
+            self._replayed_count = 0
 
         for raw_arguments in inputs[self._replayed_count : index + 1]:
             expected = self.solve(self._restore_types(raw_arguments))[0]

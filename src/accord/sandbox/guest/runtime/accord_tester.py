@@ -2,16 +2,17 @@
 
 import sys
 
-from accord_isolation import tester  # type: ignore[import-not-found]  # beside this file
+from accord_isolation.tester import main as run_one_test  # type: ignore[import-not-found]
 
 
 def main() -> None:
     """Run one test, or with ``--resident`` those from a socket. The fork server calls this directly."""
     if sys.argv[1] == "--resident":
-        from accord_isolation import resident  # the program's sandbox has no use for it
+        # The program's sandbox has no use for this module.
+        from accord_isolation.resident import main as run_tests  # type: ignore[import-not-found]
 
-        resident.main()
-    tester.main()
+        run_tests()
+    run_one_test()
 
 
 if __name__ == "__main__":
