@@ -35,7 +35,8 @@ if __name__ == "__main__":
         ("def helper(xs: List[int]): return Counter(xs).most_common()", {"typing", "collections"}),
     ],
 )
-def test_usual_tests_are_allowed(test, libraries):
+def test_usual_tests_are_allowed(test, libraries, monkeypatch):
+    monkeypatch.delattr(builtins, "_", raising=False)  # a doctest leaves its last value there
     assert list_libraries(test.encode(), ["solution"]) == libraries
 
 
