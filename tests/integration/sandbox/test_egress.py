@@ -141,7 +141,8 @@ def test_an_allowed_port_is_refused_while_a_server_has_marked_it(host):
     with ExitStack() as stack:
         network = Network(stack, host)
         with mark_port(network.port):
-            network.connect()
+            with suppress(ConnectionResetError):  # the refusal can arrive before connect returns
+                network.connect()
             assert "belongs to Accord itself" in network.refusals.get(timeout=30)
             assert not network.has_waiting_connection(0)
 
