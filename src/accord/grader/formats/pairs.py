@@ -304,6 +304,7 @@ def _build_call_tests(
         key=lambda n: (n not in public, _measure_arguments(calls[n][0]), encoded[n]),
     )
     data = b"".join(marshal.dumps(encoded[position], _MARSHAL_VERSION) for position in order)
+    shortest = min(range(len(calls)), key=lambda n: len(encoded[n]))
     return CallTests(
         prelude=harness.prelude,
         order=tuple(order),
@@ -316,7 +317,7 @@ def _build_call_tests(
         may_wrap=are_wrapped and harness.wraps_results == "maybe",
         calls=store.add_shared(data),
         calls_bytes=len(data),
-        shortest_call=min(encoded, key=len),
+        constant_result=marshal.dumps(calls[shortest][1], _MARSHAL_VERSION),
     )
 
 

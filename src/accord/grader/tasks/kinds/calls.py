@@ -52,8 +52,8 @@ class CallTests(FunctionTests, frozen=True, kw_only=True):
     calls: Content
     """The file that ``guest/contest_suite.py`` reads."""
     calls_bytes: int
-    shortest_call: bytes
-    """The marshalled arguments and expected result of one call."""
+    constant_result: bytes
+    """The marshalled expected result of the shortest call."""
 
     def extract_code(
         self,
@@ -119,7 +119,7 @@ class CallTests(FunctionTests, frozen=True, kw_only=True):
         return [write_stubs([self.function], (), "None")]
 
     def write_constant_program(self) -> str:
-        result = f"__import__('marshal').loads({self.shortest_call!r})[1]"
+        result = f"__import__('marshal').loads({self.constant_result!r})"
         return write_stubs([self.function], (), result)
 
     @property
