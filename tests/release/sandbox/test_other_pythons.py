@@ -13,8 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.executor import test_function_tests
-from tests.integration.sandbox import test_attacks, test_fork_server, test_module_cache
+from tests.integration.executor import test_function_tests, test_resident_tester
+from tests.integration.sandbox import (
+    test_attacks,
+    test_fork_server,
+    test_module_cache,
+    test_prepared_parent,
+)
 from tests.support.conda_programs import install_for_tests
 
 pytestmark = [pytest.mark.timeout(900), pytest.mark.requires("mounts")]
@@ -56,6 +61,12 @@ def run_tests(version: str, files: Sequence[str], tmp_path: Path) -> str:
 @pytest.mark.parametrize("version", VERSIONS)
 def test_the_fork_server_works_with_another_system_python(version, tmp_path):
     assert "skipped" not in run_tests(version, FORK_SERVER_TESTS, tmp_path)
+
+
+@pytest.mark.requires("signal scopes")
+@pytest.mark.parametrize("version", VERSIONS)
+def test_prepared_parents_and_resident_testers_work_with_another_system_python(version, tmp_path):
+    run_tests(version, [test_prepared_parent.__file__, test_resident_tester.__file__], tmp_path)
 
 
 def test_all_backends_and_function_tests_work_with_the_newest_python(tmp_path):

@@ -104,10 +104,14 @@ def _list_flushed_layers() -> list[object]:
     flushed = []
     for name, buffer_type in _BUFFER_TYPES.items():
         stream: Any = getattr(sys, name, None)
-        if not _is_plain(stream, io.TextIOWrapper) or not _is_plain(stream.buffer, buffer_type):
+        try:
+            is_buffered = _is_plain(stream, io.TextIOWrapper) and _is_plain(
+                stream.buffer, buffer_type
+            )
+            if is_buffered and _is_plain(stream.buffer.raw, io.FileIO):
+                flushed += [stream, stream.buffer, stream.buffer.raw]
+        except ValueError:  # since Python 3.15, for a detached stream
             continue
-        if _is_plain(stream.buffer.raw, io.FileIO):
-            flushed += [stream, stream.buffer, stream.buffer.raw]
     return flushed
 
 
