@@ -174,7 +174,11 @@ def attempt(action):
     except PermissionError: print("denied")
 attempt(lambda: os.kill(parent, signal.SIGKILL))
 attempt(lambda: os.kill(parent, signal.SIGSTOP))
-attempt(lambda: signal.pidfd_send_signal(os.pidfd_open(parent), signal.SIGKILL))
+def send_through_pidfd():  # some builds of Python lack both calls
+    syscall = ctypes.CDLL(None, use_errno=True).syscall
+    if syscall(424, syscall(434, parent, 0), signal.SIGKILL, None, 0):
+        raise OSError(ctypes.get_errno(), "")
+attempt(send_through_pidfd)
 attempt(lambda: open(f"/proc/{parent}/mem", "rb"))
 attempt(lambda: os.listdir(f"/proc/{parent}/fd"))
 attempt(lambda: os.open(f"/proc/{parent}/oom_score_adj", os.O_WRONLY))

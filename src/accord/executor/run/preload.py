@@ -17,6 +17,8 @@ from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
 USUAL_MODULES = (
     *("bisect", "collections", "collections.abc", "copy", "functools", "heapq", "itertools"),
     *("math", "operator", "random", "re", "string", "threading", "typing"),
+    # Since Python 3.13, ``from typing import *`` loads these on demand. A missing one is skipped.
+    *("annotationlib", "contextlib"),
 )
 _RARER_MODULES = (
     *("array", "dataclasses", "datetime", "decimal", "enum", "fractions", "json", "queue"),
