@@ -25,7 +25,8 @@ from tests.support.waiting import poll_until
 __all__ = ["provider"]
 
 CACHE = Preload(cached=ALL_MODULES)
-IMPORT_ALL = f"import {', '.join(ALL_MODULES)}\n"
+IMPORT_ALL = f"import {', '.join(name for name in ALL_MODULES if name != 'annotationlib')}\n"
+"""That module exists only since Python 3.14."""
 PRINT_EXECUTED = (
     "import sys; sys.addaudithook(lambda event, args: event == 'exec' and print(args))\n"
 )

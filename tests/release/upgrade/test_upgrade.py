@@ -71,6 +71,16 @@ def test_one_machine_is_upgraded_in_place_or_from_its_backup_and_never_downgrade
         assert "a newer Accord wrote it" in refusal.stderr
 
 
+def wait_for_first_task(url, batch_id):
+    """Wait until a sweep of three tasks has stopped changing. It generates one ahead."""
+    get = make_http_getter(url)
+    poll_until(
+        lambda: json.loads(get(f"/api/v1/batches/{batch_id}", None)[1])["to_generate"] < 3,
+        RECOVERY_TIMEOUT_SECONDS,
+        "the sweep has its first task",
+    )
+
+
 def check_responses(url, subjects, before):
     assert find_differences(before, fetch_responses(make_http_getter(url), subjects)) == []
 
@@ -146,6 +156,7 @@ def test_a_cluster_is_upgraded_as_a_whole_and_refuses_old_judicators(version, tm
         try:
             cluster.start()
             subjects = old.fill(cluster.url, first_data)
+            wait_for_first_task(cluster.url, subjects["unfinished"]["batch"])
             before = fetch_responses(make_http_getter(cluster.url), subjects)
             cluster.python = sys.executable
             if version == max(COMMITS):
