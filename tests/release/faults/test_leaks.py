@@ -36,7 +36,8 @@ SHORT, LONG = Limits(wall=0.2), Limits(wall=3600.0)
 STATUS_BY_SCRIPT = {
     "true": Status.SUCCESS,
     "echo $RANDOM; cat data/in > /dev/null": Status.SUCCESS,
-    "mkdir -p out/d; echo $RANDOM > out/a; seq 3000 > out/d/b; ln -s /etc/passwd out/c": Status.SUCCESS,
+    "mkdir -p out/d; echo $RANDOM > out/a; seq 3000 > out/d/b": Status.SUCCESS,
+    "mkdir -p out; echo $RANDOM > out/a; ln -s /etc/passwd out/c": Status.RUN_FAILED,
     "echo x > x; echo x > /tmp/x; echo x > /dev/shm/x; chmod 0 /tmp/x": Status.SUCCESS,
     "ipcmk -M 1000; ipcmk -Q; ipcmk -S 3; true": Status.SUCCESS,
     "setsid sleep 600 & nohup sleep 600 & sleep 600 & true": Status.SUCCESS,
