@@ -4,6 +4,8 @@ It grades right replies to ten assertions, in a batch and with single calls from
 to 100 inputs. Each problem has eight replies, and is tried in a warm-up round. The controls run the same
 programs without a sandbox: a new Python for the assertions, and a fork of a warm Python for each input.
 
+With ``--samples``, it grades a model's replies. The controls run those without a sandbox too.
+
 Run it on an idle machine, because it counts the CPU time of all processes.
 """
 
@@ -22,7 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from accord.grader import Grader, Reward
-from benchmarks.jobs import PYTHON
+from benchmarks.jobs import PYTHON, read_records
 from benchmarks.server import (
     describe_ratio,
     read_machine_cpu_seconds,
@@ -45,8 +47,7 @@ print(sum(map(int, sys.stdin.read().split())))
 """
 FORK_EACH_INPUT = """
 import collections, io, json, os, sys, typing
-source, rows = json.load(sys.stdin)
-for row in rows:
+for row, source in json.load(sys.stdin):
     for text, expected in zip(row["inputs"], row["outputs"]):
         read, write = os.pipe()
         if not (pid := os.fork()):
@@ -55,8 +56,8 @@ for row in rows:
             sys.stdout.flush()
             os._exit(0)
         os.close(write)
-        assert os.read(read, 999) == expected.encode()
-        os.close(read)
+        with open(read, "rb", buffering=0) as output:
+            assert output.readall().split() == expected.encode().split()
         assert os.waitpid(pid, 0)[1] == 0
 """
 COMPARISONS = (
@@ -67,17 +68,18 @@ COMPARISONS = (
 )
 """A meter, a workload, and its control."""
 
-Rows = Sequence[dict[str, Any]]
-"""The problem of each reply."""
+Row = dict[str, Any]
+Samples = Sequence[tuple[Row, str]]
+"""Each reply's problem and its code."""
 
 
-def build_assertions(number: int) -> dict[str, Any]:
+def build_assertions(number: int) -> Row:
     """Return a problem with ten assertions."""
     tests = [f"assert total([{number}, {n}, 3]) == {number + n + 3}" for n in range(10)]
     return {"tests": tests, "solution": FUNCTION}
 
 
-def build_inputs(number: int) -> dict[str, Any]:
+def build_inputs(number: int) -> Row:
     """Return a problem with 100 inputs."""
     return {
         "inputs": [f"{number} {n} 3\n" for n in range(100)],
@@ -85,26 +87,46 @@ def build_inputs(number: int) -> dict[str, Any]:
     }
 
 
-def grade(call: Callable[[Rows, list[str]], Iterable[Reward]], code: str, rows: Rows) -> None:
+def generate_samples(replies: int) -> tuple[Samples, Samples]:
+    """Return this many replies to assertions, and fewer to inputs."""
+    numbers = [n // REPLIES_PER_PROBLEM for n in range(replies)]
+    fewer = numbers[: max(1, replies // REPLIES_PER_LONG_REPLY)]
+    return (
+        [(build_assertions(number), FUNCTION) for number in numbers],
+        [(build_inputs(number), PROGRAM) for number in fewer],
+    )
+
+
+def read_samples(path: Path) -> tuple[Samples, Samples]:
+    """Return a file's replies to assertions, and those to inputs."""
+    samples = [(record["row"], record["code"]) for record in read_records(path)]
+    return (
+        [(row, code) for row, code in samples if "tests" in row],
+        [(row, code) for row, code in samples if "inputs" in row],
+    )
+
+
+def grade(call: Callable[[list[Row], list[str]], Iterable[Reward]], samples: Samples) -> None:
     """Grade replies that differ in a comment, so that each of them runs."""
-    replies = [f"```python\n{code}# {uuid.uuid4()}\n```" for _ in rows]
+    rows = [row for row, _ in samples]
+    replies = [f"```python\n{code}# {uuid.uuid4()}\n```" for _, code in samples]
     assert [reward.value for reward in call(rows, replies)] == [1] * len(rows)
 
 
-def start_new_pythons(rows: Rows) -> None:
+def start_new_pythons(samples: Samples) -> None:
     """Run each reply with its assertions in a new Python."""
-    for row in rows:
-        source = FUNCTION + "\n".join(row["tests"])
+    for row, code in samples:
+        source = code + "\n".join(row["tests"])
         subprocess.run([PYTHON, "-I", "-c", source], capture_output=True, check=True)
 
 
-def fork_each_input(rows: Rows) -> None:
-    """Run each input in a fork of a Python that has the reply's imports."""
+def fork_each_input(samples: Samples) -> None:
+    """Run each input in a fork of a Python that has the usual imports."""
     argv = [PYTHON, "-I", "-S", "-c", FORK_EACH_INPUT]
-    subprocess.run(argv, input=json.dumps([PROGRAM, rows]), text=True, check=True)
+    subprocess.run(argv, input=json.dumps(samples), text=True, check=True)
 
 
-def measure(data: Path, work: Callable[[Rows], None], rows: Rows) -> dict[str, float]:
+def measure(data: Path, work: Callable[[Samples], None], samples: Samples) -> dict[str, float]:
     """Return the milliseconds per reward by meter: wall time, and the CPU time of each part."""
     meters: dict[str, Callable[[], float]] = {
         **{service: partial(read_service_cpu_seconds, data, service) for service in SERVICES},
@@ -113,9 +135,9 @@ def measure(data: Path, work: Callable[[Rows], None], rows: Rows) -> dict[str, f
         "wall": time.monotonic,
     }
     before = {name: read() for name, read in meters.items()}
-    work(rows)
+    work(samples)
     # In reverse, so that the cost of reading the services' meters does not count for the client.
-    ms = {name: 1000 * (meters[name]() - before[name]) / len(rows) for name in reversed(meters)}
+    ms = {name: 1000 * (meters[name]() - before[name]) / len(samples) for name in reversed(meters)}
     return {**ms, FRONT: sum(ms[part] for part in ("client", *SERVICES))}
 
 
@@ -123,21 +145,29 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("--replies", type=int, default=REPLIES, help="to ten assertions")
     parser.add_argument("--rounds", type=int, default=ROUNDS)
+    parser.add_argument(
+        "--samples",
+        type=Path,
+        metavar="FILE",
+        help="JSON lines with a row and the code of a right reply, which ends with a line break. "
+        "A row has ten assertions as tests, or 100 inputs and outputs",
+    )
     options = parser.parse_args()
-    numbers = [n // REPLIES_PER_PROBLEM for n in range(options.replies)]
-    assertions = list(map(build_assertions, numbers))
-    inputs = list(map(build_inputs, numbers[: max(1, len(numbers) // REPLIES_PER_LONG_REPLY)]))
+    assertions, inputs = (
+        read_samples(options.samples) if options.samples else generate_samples(options.replies)
+    )
+
     with (
         tempfile.TemporaryDirectory() as data,
         start_server(data=data) as url,
         ThreadPoolExecutor(THREADS) as pool,
     ):
         grader = Grader(url)
-        workloads: dict[str, tuple[Callable[[Rows], None], Rows]] = {
+        workloads: dict[str, tuple[Callable[[Samples], None], Samples]] = {
             "a new Python": (start_new_pythons, assertions[::4]),
-            "ten assertions": (partial(grade, grader.grade_batch, FUNCTION), assertions),
-            "single calls": (partial(grade, partial(pool.map, grader.grade), FUNCTION), assertions),
-            "100 inputs": (partial(grade, grader.grade_batch, PROGRAM), inputs),
+            "ten assertions": (partial(grade, grader.grade_batch), assertions),
+            "single calls": (partial(grade, partial(pool.map, grader.grade)), assertions),
+            "100 inputs": (partial(grade, grader.grade_batch), inputs),
             "a bare fork for each": (fork_each_input, inputs),
         }
         _, *rounds = (  # the first one warms up
