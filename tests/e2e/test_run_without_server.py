@@ -132,6 +132,8 @@ def test_a_second_run_starts_no_server_compiler_or_probe(directory):
     assert {path: path.stat().st_mtime_ns for path in directory.glob("cache/*/*/*")} == entries
     imported = {line.split()[-1] for line in second.stderr.decode().splitlines()}
     assert imported & {"flask", "gevent", "psutil", "pydantic", "thriftpy2", "urllib3"} == set()
+    unused = {"accord.executor.cache.environments", "logging.handlers", "statistics", "tarfile"}
+    assert imported & unused == set()
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,6 @@ import threading
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
-from logging.handlers import RotatingFileHandler
 from pathlib import Path
 
 from accord.core.model.errors import Unavailable
@@ -117,6 +116,8 @@ def configure(
     """Send this process's logs as JSON lines to stderr, or to a rotating file."""
     handler: logging.Handler = logging.StreamHandler(sys.stderr)
     if file is not None:
+        from logging.handlers import RotatingFileHandler  # slow to import for a command
+
         handler = RotatingFileHandler(
             file, maxBytes=_MAX_LOG_FILE_BYTES, backupCount=_LOG_BACKUP_COUNT, encoding="utf-8"
         )

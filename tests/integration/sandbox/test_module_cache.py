@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from accord.core.model.limits import MIB
-from accord.executor.cache.unpacking import package_variables
+from accord.executor.cache.unpacked import package_variables
 from accord.executor.run.preload import ALL_MODULES
 from accord.executor.toolchains import sandbox_env
 from accord.ports.sandbox import Mount, Preload

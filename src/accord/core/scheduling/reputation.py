@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import enum
 import functools
-import statistics
 import zlib
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -669,6 +668,8 @@ def grant_credit(task: Task, benchmarks: Mapping[ExecutorName, float]) -> Task:
     that no single owner can raise it. A replica validated later gets the same as the others
     (rule V1). An unknown benchmark counts as 1.
     """
+    import statistics  # slow to import for a command
+
     valid = [r for r in task.replicas if r.validity is Validity.VALID]
     if not valid:
         return task

@@ -31,7 +31,6 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
-from typing import Protocol
 
 import msgspec
 from cachetools import LRUCache
@@ -54,6 +53,7 @@ from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.precompiled import mount_for
 from accord.executor.cache.shared_layers import find_shared_layers, link_tree
 from accord.executor.cache.shares import Claim
+from accord.executor.cache.unpacked import UnpackedEnvironment
 from accord.executor.cache.unpacking import (
     ARCHIVE_NAME,
     FILES_NAME,
@@ -106,24 +106,10 @@ _RECHECK_BACKOFF_FACTOR = 100.0
 
 _log = logs.get_logger("executor.environments")
 
-UnpackedEnvironment = Mount | ImageRoot
-"""A mount of Python packages, or an image."""
 _ErrorKey = tuple[str, ...]
 """The key of a remembered unpacking error: a whole environment, not one layer. Layers share their
 environment's CPU time limit, so a layer that fails in one environment may work in another.
 """
-
-
-class EnvironmentSource(Protocol):
-    """Provides environments to runs: an ``EnvironmentCache``, possibly in another process."""
-
-    def acquire(
-        self, requested: Environment, slot: int, stop: threading.Event
-    ) -> UnpackedEnvironment:
-        """Return an environment for a sandbox. Call ``release`` afterwards."""
-
-    def release(self, unpacked: UnpackedEnvironment) -> None:
-        """Release what ``acquire`` returned."""
 
 
 def _parse_layer_name(name: str) -> tuple[str, DiskAmount] | None:

@@ -15,6 +15,7 @@ from accord.core.model.errors import Invalid, NoSpace, SandboxError, Starved
 from accord.core.model.limits import MIB, MIN_LIMITS, Limits
 from accord.core.scheduling.executor import SETUP_SLOT
 from accord.executor.cache.precompiled import mount_for
+from accord.executor.cache.unpacked import package_variables
 from accord.executor.stopping import Stopped
 from accord.executor.toolchains import sandbox_env
 from accord.ports.clock import Clock
@@ -266,10 +267,3 @@ class Unpacker:
     def _mount(self, directory: Path, target: str, *, writable: bool = False) -> Mount:
         mount = mount_for(self._provider, directory, target)
         return Mount(source=mount.source, target=mount.target, writable=writable)
-
-
-def package_variables(mount: Mount, path: str) -> dict[str, str]:
-    """Return the variables that point programs to mounted packages. ``path`` is their usual PATH."""
-    # Without the dot, a sandbox without namespaces would mistake a path under /tmp for its own /tmp.
-    root = mount.target or f"/.{mount.source}"
-    return {"PYTHONPATH": root, "PATH": f"{root}/.python/bin:{path}"}

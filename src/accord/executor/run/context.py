@@ -20,9 +20,9 @@ from accord.core.model.replica import Phase
 from accord.core.model.result import Content, StepResult, Verdict
 from accord.core.model.spec import Environment, Spec
 from accord.executor.cache.compiled import CompileCache
-from accord.executor.cache.environments import EnvironmentSource
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.precompiled import LibraryCache
+from accord.executor.cache.unpacked import EnvironmentSource
 from accord.executor.spool import OutputCapture
 from accord.executor.stopping import Stopped
 from accord.executor.toolchains import Toolchains

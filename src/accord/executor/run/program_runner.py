@@ -23,8 +23,7 @@ from accord.core.model.task import quorum_of
 from accord.core.model.user import AUDIT_USER
 from accord.core.scheduling.executor import toolchain_language
 from accord.executor.cache.disk import SharedCall
-from accord.executor.cache.environments import UnpackedEnvironment
-from accord.executor.cache.unpacking import package_variables
+from accord.executor.cache.unpacked import UnpackedEnvironment, package_variables
 from accord.executor.run.context import Run
 from accord.executor.run.interactor import Pipes
 from accord.executor.run.machine_faults import SMALL_EXECUTOR_MESSAGE, note_interruption

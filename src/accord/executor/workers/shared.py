@@ -24,10 +24,11 @@ from accord.core.model.spec import Environment, Spec
 from accord.core.scheduling.executor import SETUP_SLOT
 from accord.core.scheduling.matching import blob_contents
 from accord.executor.cache.disk import CacheLedger, CallGroup, SharedCall
-from accord.executor.cache.environments import EnvironmentCache, LayerSource, UnpackedEnvironment
+from accord.executor.cache.environments import EnvironmentCache, LayerSource
 from accord.executor.cache.inputs import BlobSource, InputFetcher, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache, LibraryRequest
 from accord.executor.cache.shares import Claim
+from accord.executor.cache.unpacked import UnpackedEnvironment
 from accord.executor.workers.messages import SharedCallReply, SharedCallRequest
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot

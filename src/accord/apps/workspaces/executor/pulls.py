@@ -27,9 +27,10 @@ from accord.core.model.serialization import encode
 from accord.core.model.spec import Environment, Image
 from accord.core.model.units import format_size
 from accord.core.scheduling.executor import SETUP_SLOT
-from accord.executor.cache.environments import EnvironmentCache, LayerSource, UnpackedEnvironment
+from accord.executor.cache.environments import EnvironmentCache, LayerSource
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.shares import Claim
+from accord.executor.cache.unpacked import UnpackedEnvironment
 from accord.executor.cache.unpacking import Permits
 from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock
