@@ -207,8 +207,10 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The seconds without a report after which this executor counts as lost, copied from
     ``judicator.lease``.
     """
-    cache_bytes: int = 1 << 30
-    """Bytes on disk for the cache of inputs and compiled programs. 0 means no cache."""
+    cache_bytes: int = 32 << 30
+    """Bytes for the cache of inputs and compiled programs, which never takes more than an eighth of its disk.
+    0 means no cache.
+    """
     environment_bytes: int = 0
     """Disk space for unpacked images and Python packages, in bytes. Tasks have one cache of this size, and
     workspaces and autograders another. With 0, the first has 20 GiB, and the second two thirds of the space

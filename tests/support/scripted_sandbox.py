@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import io
 import os
+import stat
 import threading
 import zipfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -90,6 +91,10 @@ class ScriptedSandbox:
         """Keep the file in memory; Invalid for a path that leaves the work directory."""
         self.files[_check_path(path)] = b"".join(chunks)
         self.modes[path] = mode
+
+    def link(self, path: str, target: str) -> None:
+        """Keep the link's target in memory, like a file."""
+        self.write(path, [target.encode()], stat.S_IFLNK)
 
     def unpack(
         self, archive: Iterable[bytes], into: str = "", program: ProgramFiles | None = None

@@ -22,7 +22,9 @@ FieldPath = tuple[str | int, ...]
 _CONTENT_FIELDS = frozenset(
     {"source", "zip", "data", "stdin", "expected", "test", "text", "statement"}
 )
-_FILE_MAPPING_FIELDS = frozenset({"files", "attachments", "pictures"})
+_FILE_MAPPING_FIELDS = frozenset(
+    {"files", "read_only_files", "checker_files", "attachments", "pictures"}
+)
 _USER_KEYED_FIELDS = frozenset({"env", "labels", "options", "parameters", "schema"})
 """The user chooses the keys in these fields, so a key such as ``data`` has no special meaning there."""
 

@@ -127,6 +127,10 @@ class TaskOptions(_EditableOptions, total=False):
     """A zip file with the source."""
     data: Content | None
     """A zip file, extracted to data/ before the execute step."""
+    read_only_files: Mapping[str, Content] | None
+    """Large inputs by path, which executors cache and do not copy."""
+    checker_files: Mapping[str, Content] | None
+    """The same for the checkers and the interactor."""
     compile: Step | None
     execute: Step | None
     name: str | None

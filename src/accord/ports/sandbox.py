@@ -212,6 +212,9 @@ class Sandbox(Protocol):
         if the file exceeds the disk limit.
         """
 
+    def link(self, path: str, target: str) -> None:
+        """Create a symbolic link as ``write`` creates a file. Raises Invalid for a bad path."""
+
     def unpack(
         self, archive: Iterable[bytes], into: str = "", program: ProgramFiles | None = None
     ) -> None:

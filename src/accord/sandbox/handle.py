@@ -102,6 +102,13 @@ class LinuxSandbox:
         response = self._send_file((b"write", _encode_path(path), b"%d" % mode), chunks)
         self._raise_for_response(response, f"The path {path!r}")
 
+    def link(self, path: str, target: str) -> None:
+        with self._init_request():
+            self._started.connection.send(b"link", _encode_path(path), os.fsencode(target))
+            response = self._started.connection.recv()
+            response.close()
+        self._raise_for_response(response, f"The path {path!r}")
+
     def unpack(
         self, archive: Iterable[bytes], into: str = "", program: ProgramFiles | None = None
     ) -> None:

@@ -225,6 +225,7 @@ def _check_spec(spec: Spec, caps: Limits) -> None:
     _check_language_version(spec)
     check_image(spec)
     _check_public(spec)
+    _check_read_only_files(spec)
     _check_live_input(spec)
     _check_warm_worker(spec)
     _check_replica_counts(spec.redundancy)
@@ -442,6 +443,34 @@ def _check_public(spec: Spec) -> None:
         )
 
 
+def _check_read_only_files(spec: Spec) -> None:
+    """Check that these files have a reader, and that none would replace another file."""
+    checkers = [
+        program
+        for field, program in auxiliary_programs(spec).items()
+        if not field.startswith("redundancy.")
+    ]
+    _require(
+        bool(checkers or not spec.checker_files),
+        "checker_files",
+        "needs a checker or an interactor",
+    )
+
+    groups = [("read_only_files", spec.read_only_files, spec.source)]
+    groups += [("checker_files", spec.checker_files, checker.source) for checker in checkers]
+    for field, files, source in groups:
+        if files:
+            sources = source.files if source else {}
+            check_paths([*files, *sources], field)
+            if taken := min(files.keys() & sources.keys(), default=""):
+                raise Invalid(f"{taken!r} is also a source file. Rename one.", field=field)
+    if any(path.split("/", 1)[0] == RESULTS_DIR for path in spec.checker_files):
+        raise Invalid(
+            f"No file may be in {RESULTS_DIR}/, because Accord puts the results there. Rename it.",
+            field="checker_files",
+        )
+
+
 def _check_live_input(spec: Spec) -> None:
     """Check that a task that accepts input while it runs has a single replica, and no other source
     or consumer of input.
@@ -468,6 +497,7 @@ def _check_warm_worker(spec: Spec) -> None:
         return
     conflicting_fields = {
         "compile": spec.compile,
+        "read_only_files": spec.read_only_files,
         "execute.stdin": spec.execute.stdin,
         "live_input": spec.live_input,
         "outputs": spec.outputs,

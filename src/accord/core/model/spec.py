@@ -730,6 +730,14 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
 
     data: Content | None = None
     """A zip archive, extracted to data/ before the execute step."""
+    read_only_files: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
+    """Large inputs of the execute step, by relative path. Each is a link to the executor's cached copy, so
+    it takes no time to copy, and does not count against the disk limit.
+    """
+    checker_files: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
+    """The same for the checkers and the interactor. The program gets them only with a function test that is
+    not isolated.
+    """
     outputs: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
     """The output files to collect, as globs relative to the working directory."""
     environment: Environment | None = None

@@ -40,6 +40,8 @@ FIELDS_NOT_IN_KEY = frozenset(
         # These fields are used after the compile step, which they affect only through the disk limit.
         "execute",
         "data",
+        "read_only_files",
+        "checker_files",
         "outputs",
         "cases",
         # Files that come bundled with the test cases are part of the source by compile time.

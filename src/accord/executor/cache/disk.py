@@ -1,9 +1,10 @@
 """The executor's LRU disk cache for task inputs and compiler output.
 
-An item is a file that starts with the SHA-256 of the rest, which is verified on every open, unless the
-item is large and unchanged since this executor wrote or verified it. If several runs need the same
-item, one fetches it and the others wait (``SingleFlight``). Each worker process reads and writes the
-files itself (``DiskCache``); only the bookkeeping (``CacheIndex``) is shared.
+An item is a file that starts with the SHA-256 of the rest. An input has that in its name instead, so that
+sandboxes can read its file. The checksum is verified on every open, unless the item is large and unchanged
+since this executor wrote or verified it. If several runs need the same item, one fetches it and the others
+wait (``SingleFlight``). Each worker process reads and writes the files itself (``DiskCache``); only the
+bookkeeping (``CacheIndex``) is shared.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import hashlib
 import math
 import os
 import re
+import shutil
 import tempfile
 import threading
 from collections import OrderedDict
@@ -28,7 +30,11 @@ from accord.system.disk import write_all
 
 CHUNK_BYTES = 1 << 20
 _CHECKSUM_BYTES = 32
-LARGE_ITEM_BYTES = 8 << 20
+INPUT_PREFIX = "input-"
+"""The name of an input is this prefix and its SHA-256."""
+INPUT_MODE = 0o555
+"""Any sandbox's uid can use an input that it is shown. Only the executor can enter the cache's directory."""
+LARGE_ITEM_BYTES = 1 << 20
 """An item of at least this size is not hashed again if it has been verified and is unchanged."""
 _ITEM_NAME_PATTERN = re.compile(r"[a-z]+-[0-9a-f]{64}")
 _MAX_ITEM_DIVISOR = 4
@@ -61,11 +67,11 @@ class CacheLedger(Protocol):
     def drop(self, name: str) -> None:
         """Delete an item, if it exists."""
 
-    def mark_verified(self, name: str, changed_ns: int) -> None:
-        """Note that an item was intact when its file had this change time."""
+    def mark_verified(self, name: str, modified_ns: int) -> None:
+        """Note that an item was intact when its file had this modification time."""
 
-    def is_verified(self, name: str, changed_ns: int) -> bool:
-        """Return whether an item has been marked with this change time."""
+    def is_verified(self, name: str, modified_ns: int) -> bool:
+        """Return whether an item has been marked with this modification time."""
 
 
 class CacheIndex:
@@ -143,13 +149,13 @@ class CacheIndex:
         with self._lock:
             self._remove(name)
 
-    def mark_verified(self, name: str, changed_ns: int) -> None:
+    def mark_verified(self, name: str, modified_ns: int) -> None:
         with self._lock:
             if name in self._sizes:
-                self._verified[name] = changed_ns
+                self._verified[name] = modified_ns
 
-    def is_verified(self, name: str, changed_ns: int) -> bool:
-        return self._verified.get(name) == changed_ns
+    def is_verified(self, name: str, modified_ns: int) -> bool:
+        return self._verified.get(name) == modified_ns
 
     def _remove(self, name: str) -> None:
         self._verified.pop(name, None)
@@ -166,6 +172,8 @@ class CacheIndex:
                 items.append((stat.st_mtime_ns, path.name, stat.st_size))
             elif path.is_file():
                 path.unlink()
+            else:  # its links would keep evicted items on the disk
+                shutil.rmtree(path, ignore_errors=True)
         self._sizes.update((name, size) for _, name, size in sorted(items))
         self._total_bytes = sum(self._sizes.values())
         while self._total_bytes > self._max_bytes:
@@ -205,9 +213,9 @@ class DiskCache:
             self._drop_corrupt(name, error.strerror or "it cannot be opened")
             return None
         info = os.fstat(fd)
-        if info.st_size >= LARGE_ITEM_BYTES and self._ledger.is_verified(name, info.st_ctime_ns):
-            os.lseek(fd, _CHECKSUM_BYTES, os.SEEK_SET)
-        elif _verify_checksum(fd):
+        if info.st_size >= LARGE_ITEM_BYTES and self._ledger.is_verified(name, info.st_mtime_ns):
+            os.lseek(fd, _measure_header(name), os.SEEK_SET)
+        elif _verify_checksum(fd, name):
             os.utime(fd)  # preserves the LRU order across restarts
             self._mark_verified(name, fd)
         else:
@@ -219,16 +227,33 @@ class DiskCache:
 
     def _mark_verified(self, name: str, fd: int) -> None:
         if (info := os.fstat(fd)).st_size >= LARGE_ITEM_BYTES:
-            self._ledger.mark_verified(name, info.st_ctime_ns)
+            self._ledger.mark_verified(name, info.st_mtime_ns)
 
-    def add(self, name: str, chunks: Iterator[bytes], sha256: str = "") -> bool:
+    def make_directory(self, name: str) -> Path:
+        """Return a directory for ``link``, which sandboxes can read. It lasts until the executor restarts."""
+        path = self._root / name
+        if not path.exists():
+            path.mkdir()
+            path.chmod(0o755)
+        return path
+
+    def link(self, name: str, path: Path) -> bool:
+        """Replace ``path`` with a hard link to an input. Return False, and remove it, if that fails."""
+        path.unlink(missing_ok=True)
+        try:
+            path.hardlink_to(self._root / name)
+        except OSError:  # it has just been evicted, or the file system has no hard links
+            return False
+        return True
+
+    def add(self, name: str, chunks: Iterator[bytes]) -> bool:
         """Store an item. Return False if it does not fit or cannot be written.
 
-        Pass ``sha256`` if ``chunks`` raises unless that is its digest, so that it is not hashed twice.
+        An input is not hashed here: ``chunks`` must raise unless it has the digest in its name.
         """
         try:
             with self._create_temp_file() as (fd, temp_name):
-                self._write(fd, temp_name, chunks, sha256)
+                self._write(fd, temp_name, chunks, _measure_header(name))
                 self._ledger.commit(temp_name, name)
                 self._mark_verified(name, fd)
         except CacheFull:
@@ -255,22 +280,25 @@ class DiskCache:
         finally:
             os.close(fd)
 
-    def _write(self, fd: int, temp_name: str, chunks: Iterator[bytes], sha256: str) -> None:
+    def _write(self, fd: int, temp_name: str, chunks: Iterator[bytes], header_bytes: int) -> None:
         """Write the item in large blocks, because each reservation may be a call to another process."""
         digest = hashlib.sha256()
-        block = bytearray(_CHECKSUM_BYTES)
+        block = bytearray(header_bytes)
         size = 0
         for chunk in chunks:
             size += len(chunk)
             if size > self.max_item_bytes:
                 raise CacheFull
-            if not sha256:
+            if header_bytes:
                 digest.update(chunk)
             block += chunk
             if len(block) >= CHUNK_BYTES:
                 self._write_block(fd, temp_name, block)
         self._write_block(fd, temp_name, block)
-        os.pwrite(fd, bytes.fromhex(sha256) or digest.digest(), 0)
+        if header_bytes:
+            os.pwrite(fd, digest.digest(), 0)
+        else:
+            os.fchmod(fd, INPUT_MODE)
 
     def _write_block(self, fd: int, temp_name: str, block: bytearray) -> None:
         if not self._ledger.reserve(temp_name, len(block)):
@@ -297,17 +325,24 @@ def read_fd_chunks(fd: int, size: int | None = None) -> Iterator[bytes]:
         yield chunk
 
 
-def _verify_checksum(fd: int) -> bool:
-    """Return whether the checksum matches, leaving the descriptor positioned just after it."""
+def _measure_header(name: str) -> int:
+    return 0 if name.startswith(INPUT_PREFIX) else _CHECKSUM_BYTES
+
+
+def _verify_checksum(fd: int, name: str) -> bool:
+    """Return whether the checksum matches, leaving the descriptor at the start of the content."""
+    header_bytes = _measure_header(name)
     try:
-        checksum = os.read(fd, _CHECKSUM_BYTES)
+        checksum = (
+            os.read(fd, header_bytes).hex() if header_bytes else name.removeprefix(INPUT_PREFIX)
+        )
         digest = hashlib.sha256()
         for chunk in read_fd_chunks(fd):
             digest.update(chunk)
-        os.lseek(fd, _CHECKSUM_BYTES, os.SEEK_SET)
+        os.lseek(fd, header_bytes, os.SEEK_SET)
     except OSError:
         return False
-    return digest.digest() == checksum
+    return digest.hexdigest() == checksum
 
 
 _STOP_CHECK_INTERVAL_SECONDS = 0.1

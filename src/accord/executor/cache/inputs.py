@@ -13,6 +13,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from cachetools import LRUCache
@@ -23,13 +24,19 @@ from accord.core.model.errors import AccordError, Corrupt, DamagedInput, Unavail
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, TaskId
 from accord.core.model.result import Content, inline_content, is_damaged
-from accord.executor.cache.disk import CallGroup, DiskCache, read_fd_chunks
+from accord.executor.cache.disk import (
+    INPUT_MODE,
+    INPUT_PREFIX,
+    CallGroup,
+    DiskCache,
+    read_fd_chunks,
+)
 from accord.executor.cache.segments import OpenSegments, Segment, find_range
 from accord.executor.link import MAX_CONCURRENT_CALLS, TransferWindow, run_ahead, run_concurrently
 from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.reports import BlobCalls, InputReadCalls
-from accord.system.disk import write_all
+from accord.system.disk import open_replacement, while_room, write_all
 
 CHUNK_BYTES = 1 << 20
 MAX_PREFETCH_BYTES = 4 << 20
@@ -180,6 +187,27 @@ class InputFetcher:
         finally:
             os.close(fd)
 
+    def make_link_directory(self, slot: int) -> Path:
+        """Return a slot's directory for ``link``."""
+        return self._cache.make_directory(f"links-{slot}")
+
+    def link(self, content: Content, path: Path, stop: threading.Event) -> None:
+        """Make ``path`` a read-only file with this content: a hard link into the cache, or else a copy.
+
+        An existing ``path`` must be from an earlier call with the same content. Raises as ``chunks`` does,
+        and OSError.
+        """
+        if content.inline is None and (fd := self._open_cached(content, stop)) is not None:
+            os.close(fd)  # opening it has verified it
+            if self._cache.link(_name_item(content), path):
+                return
+
+        # A copy stays for the slot's next task, because each would download it again.
+        if not path.exists():
+            with open_replacement(path, durable=False) as file:
+                file.writelines(while_room(file.fileno(), self.chunks(content, stop)))
+                os.fchmod(file.fileno(), INPUT_MODE)
+
     def _open_cached(self, content: Content, stop: threading.Event) -> int | None:
         """Return a descriptor for the cached content, fetching it if necessary; None if it cannot be
         cached.
@@ -196,8 +224,7 @@ class InputFetcher:
             if not call.is_first:
                 return self._cache.open(name)
             fd = self._cache.open(name)  # another run may have cached it since the first lookup
-            checksum = "" if isinstance(content, Segment) else content.digest
-            if fd is None and self._cache.add(name, self.download(content, stop), checksum):
+            if fd is None and self._cache.add(name, self.download(content, stop)):
                 fd = self._cache.open(name)
             call.has_result = fd is not None
             return fd
@@ -241,7 +268,7 @@ class InputFetcher:
             while blobs and (parts := self._read_group(blobs)):
                 for blob, data in zip(blobs, parts, strict=False):
                     if inline_content(data).digest == blob.digest:
-                        self._cache.add(_name_item(blob), iter([data]), blob.digest)
+                        self._cache.add(_name_item(blob), iter([data]))
                 blobs = blobs[len(parts) :]
 
     def download(self, content: Content, stop: threading.Event) -> Iterator[bytes]:
@@ -330,4 +357,4 @@ def _name_item(content: Content) -> str:
     if isinstance(content, Segment):
         key = f"{content.digest} {content.start} {content.end}"
         return f"segment-{hashlib.sha256(key.encode()).hexdigest()}"
-    return f"blob-{content.digest}"
+    return f"{INPUT_PREFIX}{content.digest}"

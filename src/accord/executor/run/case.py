@@ -217,6 +217,7 @@ def _run_function_test(
 
     for path, content in function_tests.list_unisolated_files(spec).items():
         runner.sandbox.write(path, run.read(content))
+    runner.link_files(spec.checker_files)
     step = function_tests.unisolated_step(spec, runtime_dir, mode)
     result, verdict, report = run_with_report(lambda pipes: execute(step, pipes=pipes))
     return result, checker.grade_unisolated_test(report, result, verdict)
@@ -419,6 +420,7 @@ def open_prepared(run: Run, runner: ProgramRunner, plan: CasePlan) -> None:
         runner.open(plan.snapshot)
         if plan.snapshot is None:
             runner.write_source()
+            runner.link_files(plan.spec.read_only_files)
 
 
 def _detach_stream(outputs: Outputs, name: str) -> bytes | SpilledStream:

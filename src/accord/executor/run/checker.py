@@ -39,10 +39,11 @@ def run_checker(run: Run, request: CheckerRequest, *, keep_prepared: bool) -> Ch
     """
     if run.context.tester:  # it has the same slot
         run.context.tester.stop(run)
-    spec = request.spec
+    task_spec = run.assignment.task.spec
+    spec = msgspec.structs.replace(request.spec, read_only_files=task_spec.checker_files)
     slot = run.slot + FIRST_CHECKER_SLOT
     if not request.shares_toolchain:
-        toolchains = run.assignment.task.spec.checker_toolchains
+        toolchains = task_spec.checker_toolchains
         spec = msgspec.structs.replace(spec, toolchain=toolchains.get(spec.language or ""))
     outputs = Outputs(run, f"checker-{slot}-")
     snapshot = _snapshot_path(run, request) if keep_prepared else None

@@ -115,6 +115,7 @@ def _may_shadow_numpy(spec: Spec) -> bool:
     A process can load numpy only once, so unlike a cached module it has no fallback.
     """
     paths = {path for case in spec.cases for path in case.files}
+    paths.update(spec.read_only_files)
     paths.update(spec.source.files if spec.source else ())
     names = {re.split(r"[./]", path)[0] for path in paths}
     return spec.environment is not None or not names.isdisjoint(_NUMPY_DEPENDENCIES)

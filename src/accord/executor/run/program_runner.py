@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import cast
@@ -12,6 +12,7 @@ from typing import cast
 import msgspec
 
 from accord.core.grading.exposure import exposure_of
+from accord.core.grading.function_tests import has_function_tests
 from accord.core.lifecycle.admission import active_preset
 from accord.core.model.errors import Invalid, SandboxError, ToolchainBroken
 from accord.core.model.languages import HELPER_DIR, PRESETS
@@ -28,6 +29,7 @@ from accord.executor.run.context import Run
 from accord.executor.run.interactor import Pipes
 from accord.executor.run.machine_faults import SMALL_EXECUTOR_MESSAGE, note_interruption
 from accord.executor.run.outputs import COMPILE_PREFIX, ContentReader, Outputs
+from accord.executor.run.read_only_files import READ_ONLY_ENV, ReadOnlyFiles
 from accord.executor.run.step import (
     build_argv,
     hit_file_limit,
@@ -100,6 +102,10 @@ class ProgramRunner:
         self._has_modified_image = False
         self._parent_command: Command | None = None
 
+        # A function test that is not isolated brings its files into the program's sandbox.
+        has_links = spec.read_only_files or (spec.checker_files and has_function_tests(spec))
+        self._read_only = ReadOnlyFiles(run.context, self._slot) if has_links else None
+
     def __enter__(self) -> ProgramRunner:
         return self
 
@@ -156,6 +162,9 @@ class ProgramRunner:
         ]
         if isinstance(self._environment, Mount):
             mounts.append(self._environment)
+        if self._read_only:
+            self._read_only.replace(spec.read_only_files.values(), self._run.control.stop)
+            mounts.append(self._read_only.mount)
 
         # Audits run programs of any user, so they must not reuse each other's sandboxes.
         user = "" if self._task.user == AUDIT_USER else self._task.user
@@ -230,7 +239,7 @@ class ProgramRunner:
     # -- prepare -------------------------------------------------------------------------
 
     def prepare(self, outputs: Outputs) -> tuple[StepResult | None, Verdict]:
-        """Write the source, compile it and unpack the data. Return the compile step's outcome, if any."""
+        """Write the source, compile it and add the data. Return the compile step's outcome, if any."""
         compiled = None
         verdict = Verdict.OK
         if self._spec.compile is None:
@@ -239,7 +248,15 @@ class ProgramRunner:
             compiled, verdict = self._compile_with_cache(self._spec.compile, outputs)
         if self._spec.data is not None and verdict is Verdict.OK:
             self.sandbox.unpack(self._run.read(self._spec.data), "data")
+        if verdict is Verdict.OK:
+            self.link_files(self._spec.read_only_files)
         return compiled, verdict
+
+    def link_files(self, files: Mapping[str, Content]) -> None:
+        """Put the spec's ``read_only_files``, or its ``checker_files``, into the work directory."""
+        if self._read_only:
+            for path, content in files.items():
+                self.sandbox.link(path, self._read_only.add(content, self._run.control.stop))
 
     def start_parent(self) -> None:
         """Try to give the prepared program a parent, from which ``execute`` forks it until ``clean_up``.
@@ -474,6 +491,7 @@ class ProgramRunner:
             live_output_env(in_image=image is not None) if is_live else {},
             {"ACCORD_TASK": self._task.id, "ACCORD_REPLICA": str(self._run.assignment.number)},
             package_variables(mount, path) if isinstance(mount, Mount) else {},
+            READ_ONLY_ENV if self._read_only else {},
             env_of(step),
         )
 

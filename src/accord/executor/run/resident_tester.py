@@ -137,7 +137,7 @@ def _encode_job(run: Run, spec: Spec, tester: Spec) -> bytes | None:
 
     source = tester.source
     helpers = source.files if source else {}
-    has_files = (source and source.zip) or helpers.keys() - {HELPERS_PATH}
+    has_files = (source and source.zip) or helpers.keys() - {HELPERS_PATH} or spec.checker_files
     test = spec.execute.stdin
     if test is None or has_files or tester.execute.env:
         return None

@@ -125,11 +125,11 @@ class SharedCalls:
     def drop(self, name: str) -> None:
         self._parts.ledger.drop(name)
 
-    def mark_verified(self, name: str, changed_ns: int) -> None:
-        self._parts.ledger.mark_verified(name, changed_ns)
+    def mark_verified(self, name: str, modified_ns: int) -> None:
+        self._parts.ledger.mark_verified(name, modified_ns)
 
-    def is_verified(self, name: str, changed_ns: int) -> bool:
-        return self._parts.ledger.is_verified(name, changed_ns)
+    def is_verified(self, name: str, modified_ns: int) -> bool:
+        return self._parts.ledger.is_verified(name, modified_ns)
 
     def join(self, name: str) -> tuple[bool, bool | None]:
         """Return whether the worker must do the shared work itself and, if not, whether the run
@@ -249,11 +249,11 @@ class ExecutorLink:
     def drop(self, name: str) -> None:
         self._call("drop", name)
 
-    def mark_verified(self, name: str, changed_ns: int) -> None:
-        self._call("mark_verified", name, changed_ns)
+    def mark_verified(self, name: str, modified_ns: int) -> None:
+        self._call("mark_verified", name, modified_ns)
 
-    def is_verified(self, name: str, changed_ns: int) -> bool:
-        return bool(self._call("is_verified", name, changed_ns))
+    def is_verified(self, name: str, modified_ns: int) -> bool:
+        return bool(self._call("is_verified", name, modified_ns))
 
     @contextmanager
     def join(self, name: str, stop: threading.Event) -> Iterator[SharedCall]:  # noqa: ARG002 - see the class

@@ -103,6 +103,7 @@ def serve(
     )
     handlers = {
         b"write": _handle_write,
+        b"link": _handle_link,
         b"unpack": _handle_unpack,
         b"list": _handle_list,
         b"open": _handle_open,
@@ -221,6 +222,16 @@ def _handle_write(connection: FrameSocket, work_dir: SafeDirectory, frame: Sandb
     response = _receive_file(connection, fd, response)
     if fd >= 0:
         os.close(fd)
+    connection.send(*response)
+
+
+def _handle_link(connection: FrameSocket, work_dir: SafeDirectory, frame: SandboxFrame) -> None:
+    path, target = frame.fields
+    response = [b"ok"]
+    try:
+        work_dir.create_link(split_path(path), target)
+    except (BadPath, OSError) as error:
+        response = _error_response(error)
     connection.send(*response)
 
 

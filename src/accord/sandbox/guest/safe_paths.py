@@ -67,6 +67,15 @@ class SafeDirectory:
         finally:
             os.close(parent_fd)
 
+    def create_link(self, parts: list[bytes], target: bytes) -> None:
+        """Create a symbolic link, replacing any existing file. Raises BadPath."""
+        parent_fd = self._open_dir(parts[:-1], create=True)
+        try:
+            _unlink_if_exists(parts[-1], parent_fd)
+            os.symlink(target, parts[-1], dir_fd=parent_fd)
+        finally:
+            os.close(parent_fd)
+
     def open_file(self, parts: list[bytes]) -> tuple[int, int]:
         """Open a regular file for reading, and return (descriptor, size). Raises BadPath."""
         parent_fd = self._open_dir(parts[:-1], create=False)

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from accord.executor.cache.disk import (
+    INPUT_PREFIX,
     LARGE_ITEM_BYTES,
     CacheIndex,
     DiskCache,
@@ -147,16 +148,34 @@ def test_a_damaged_item_is_dropped_and_never_given_out(tmp_path, damage):
 def test_large_item_is_verified_again_after_a_change_or_a_restart(tmp_path):
     root, data = tmp_path / "cache", bytes(LARGE_ITEM_BYTES)
     cache = OwnCache(root, 5 * LARGE_ITEM_BYTES)
-    cache.add(name(1), iter([data]), hashlib.sha256(data).hexdigest())
-    cache.add(name(2), iter([data]), 64 * "0")  # only hashing it would show that this is wrong
-    assert read(cache, name(2)) == data
+    right = INPUT_PREFIX + hashlib.sha256(data).hexdigest()
+    wrong = INPUT_PREFIX + 64 * "0"  # only hashing it would show that
+    cache.add(right, iter([data]))
+    cache.add(wrong, iter([data]))
+    assert read(cache, wrong) == data
     restarted = OwnCache(root, 5 * LARGE_ITEM_BYTES)
-    assert (read(restarted, name(1)), read(restarted, name(2))) == (data, None)
-    verified_at = (root / name(1)).stat().st_ctime_ns
-    with (root / name(1)).open("r+b", buffering=0) as file:
-        while os.fstat(file.fileno()).st_ctime_ns == verified_at:  # its clock is coarse
+    assert (read(restarted, right), read(restarted, wrong)) == (data, None)
+    verified_at = (root / right).stat().st_mtime_ns
+    (root / right).chmod(0o600)
+    with (root / right).open("r+b", buffering=0) as file:
+        while os.fstat(file.fileno()).st_mtime_ns == verified_at:  # its clock is coarse
             file.write(b"x")
-    assert read(restarted, name(1)) is None
+    assert read(restarted, right) is None
+
+
+def test_a_linked_input_outlives_its_item_but_not_a_restart(tmp_path):
+    cache = OwnCache(tmp_path, 1000)
+    item = INPUT_PREFIX + hashlib.sha256(b"abc").hexdigest()
+    cache.add(item, iter([b"abc"]))
+    path = cache.make_directory("links") / "file"
+    assert cache.link(item, path)
+    assert path.samefile(tmp_path / item)
+
+    cache.drop(item)
+    assert path.read_bytes() == b"abc"
+    assert not cache.link(item, path.with_name("other"))
+    OwnCache(tmp_path, 1000)
+    assert not path.exists()
 
 
 def test_failed_add_leaves_no_file(tmp_path):
