@@ -71,6 +71,7 @@ class Grader:
             They always do if three time out before any has passed.
         environment: the name of an environment with the packages that replies and tests import.
         checkers: the directory of the checkers that rows name.
+        files: the directory below which rows may name their files, such as databases.
         compare: how to compare the outputs of all problems without a checker, such as ``"numbers"`` or
             ``{"ignore_case": True}``. By default, each data set has its own comparison.
         language: the language of all replies, in place of each row's. The default for a row is Python.
@@ -103,6 +104,7 @@ class Grader:
         max_timeouts: int | None = None,
         environment: str | None = None,
         checkers: str | os.PathLike[str] | None = None,
+        files: str | os.PathLike[str] | None = None,
         compare: str | Mapping[str, Any] | None = None,
         language: str | None = None,
         starts_in_reasoning: bool = False,
@@ -133,6 +135,7 @@ class Grader:
                 checkers,
                 compare,
                 language,
+                files=files,
                 starts_in_reasoning=starts_in_reasoning,
                 reasoning_tags=reasoning_tags,
             ),
@@ -168,7 +171,7 @@ class Grader:
 
         Raises:
             BrokenProblem: a problem is broken or cannot be isolated. No reply has run on its server, unless
-                only a reply has shown that the problem's checker awards more than the full score.
+                only a reply has shown a score above the full one, or a test that lacks a file.
             MissingField: a row has no tests under any usual name, or lacks one of the ``fields``.
             MissingLibrary: the server cannot run a problem's language.
             NoVerdict: an outage has outlasted ``outage_timeout``, or someone has cancelled the tasks.

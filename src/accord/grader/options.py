@@ -51,6 +51,8 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     checkers: Path | None = None
     """The directory of the checkers that rows may name."""
+    files: Path | None = None
+    """The real path of the directory whose files rows may name."""
     compare: Mapping[str, Any] = {}
     """How to compare the outputs of the problems that have no checker. Empty for the default."""
     language: str = ""

@@ -34,7 +34,7 @@ from accord.grader.tasks.builder import ProgramToJudge
 from accord.grader.tasks.kinds.base import Stage
 from accord.grader.tasks.problem import Problem
 from accord.grader.trials.decisions import Decision, Flaw
-from accord.grader.trials.validator import plan_program
+from accord.grader.trials.validator import plan_program, shows_flaw
 from accord.grader.verdicts.credit import (
     Credit,
     GradedTest,
@@ -228,18 +228,18 @@ class RewardPipeline:
         results = self._judge(programs, call, labels if len(rows) > 1 else {})
         for index, credit in results.items():
             rewards[index] = self._build_reward(programs[index], credit)
-        return rewards | self._reject_scores(problems, results)
+        return rewards | self._reject_problems(problems, results)
 
-    def _reject_scores(
+    def _reject_problems(
         self, problems: Mapping[int, Problem], results: Mapping[int, Credit]
     ) -> dict[int, Reward]:
-        """Skip all replies to each problem of which one has a score out of range. Raises BrokenProblem."""
+        """Skip all replies to each problem that one of them has shown to be broken. Raises BrokenProblem."""
         decisions = {
             problems[index].digest: self._session.validator.reject(
                 problems[index], credit.run.outcome
             )
             for index, credit in results.items()
-            if credit.run.outcome.is_score_out_of_range
+            if shows_flaw(problems[index], credit.run.outcome)
         }
         return {
             index: self._skip_or_raise(index, self._find_objection(problem, decision))

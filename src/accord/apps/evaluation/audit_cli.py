@@ -91,6 +91,7 @@ def audit(
     ] = None,
     field: common.FieldOptions = None,
     checkers: common.Checkers = None,
+    files: common.Files = None,
     compare: common.Compare = None,
     language: common.Language = None,
     wall: common.Wall = None,
@@ -110,7 +111,7 @@ def audit(
     Example: accord dataset audit train.jsonl --output clean.jsonl
     """
     options = common.build_task_options(wall, memory, environment)
-    read_options = common.parse_read_options(options, checkers, compare, language)
+    read_options = common.parse_read_options(options, checkers, compare, language, files=files)
     paths = common.parse_fields(field, [role for role in USUAL_NAMES if role != "sample_id"])
     common.require_file(problems)
     if output:

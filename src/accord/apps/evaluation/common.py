@@ -48,6 +48,15 @@ Checkers = Annotated[
         help="The directory of the checkers that problems name.",
     ),
 ]
+Files = Annotated[
+    Path | None,
+    Option(
+        metavar="DIR",
+        exists=True,
+        file_okay=False,
+        help="The directory below which problems name their files.",
+    ),
+]
 Compare = Annotated[
     str | None,
     Option(
@@ -102,6 +111,7 @@ def parse_read_options(
     compare: str | None,
     language: str | None,
     *,
+    files: Path | None = None,
     starts_in_reasoning: bool = False,
     reasoning_tags: Sequence[str] | None = None,
 ) -> ReadOptions:
@@ -115,6 +125,7 @@ def parse_read_options(
             checkers,
             comparison,
             language,
+            files=files,
             starts_in_reasoning=starts_in_reasoning,
             reasoning_tags=reasoning_tags,
         )

@@ -12,6 +12,7 @@ from accord.grader.formats.checkers import SANDBOXFUSION_CPP_STANDARD
 from accord.grader.formats.encodings import convert
 from accord.grader.formats.fields import Row, has_codeforces_fields, is_blank
 from accord.grader.formats.pairs import Harness, has_outputs, read_tests
+from accord.grader.formats.scripts import read_scripts
 from accord.grader.formats.sources import ProblemSource
 from accord.grader.tasks.kinds.base import Tests
 
@@ -75,6 +76,8 @@ def read_codecontests(source: ProblemSource) -> Tests:
     row = source.row
     values = [source.value] if source.is_selected else _decode_fields(row, CODECONTESTS_FIELDS)
     is_public = not source.is_selected or source.name == CODECONTESTS_FIELDS[0]
+    if not any(map(has_outputs, values)) and not is_blank(values):
+        return read_scripts(source, groups=values, is_first_public=True)
     if row.get("entry_point"):  # CodeContests has none, so another data set uses its names
         return read_tests(source, _TRAINING_SETS, values, is_first_public=is_public)
     files = convert(row.fields, _FileNames)

@@ -25,7 +25,7 @@ USUAL_NAMES: Mapping[str, tuple[str, ...]] = {
         *("base_input", "test_list", "test", "public_test_cases", "private_test_cases"),
         *("input_output", "public_tests", "private_tests", "generated_tests", "hidden_tests"),
         *("tests", "test_cases", "test_code", "unit_tests", "cases"),
-        *("functional", "pytest", "assert_case"),
+        *("functional", "pytest", "assert_case", "test_command"),
         *_CONTAINER_NAMES,
         "official_tests",
     ),
@@ -39,6 +39,7 @@ USUAL_NAMES: Mapping[str, tuple[str, ...]] = {
     "setup": ("setup", "import_prefix"),
     "checker": ("checker", "generated_checker", "special_judge_program"),
     "language": ("language",),
+    **{role: (role,) for role in ("files", "test_files", "reply_file", "database", "success_text")},
     "statement": (
         *("problem", "question", "question_content", "description", "problem_description"),
         *("problem_statement", "statement", "content", "prompt", "query"),
@@ -190,7 +191,7 @@ class Row:
 
     def _choose_tests(self, fields: Document) -> str:
         """Return the name of the field with tests, if any. Taking one of several would drop the others."""
-        names = [name for name in USUAL_NAMES["tests"] if not is_blank(fields.get(name))]
+        names = [name for name in USUAL_NAMES["tests"] if _has_tests(fields.get(name))]
         if has_codeforces_fields(fields):
             # Its reader adds the generated tests. A user who has merged them has named another field.
             names = [name for name in names if name not in _CODEFORCES_TEST_NAMES]
@@ -268,6 +269,13 @@ class Row:
         paths = sorted(_list_paths(self._document), key=lambda path: path.count("."))
         listed = ", ".join(paths[:_MAX_LISTED_FIELDS]) or "none"
         return MissingField(f"{message} Its fields are: {listed}. {advise_option(role)}")
+
+
+def _has_tests(value: object) -> bool:
+    match value:
+        case [{"output": list()}, *_]:  # a query may be expected to give no rows, or only NULL
+            return True
+    return not is_blank(value)
 
 
 def _decode_replies(name: str, value: Any) -> Any:

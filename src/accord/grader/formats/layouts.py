@@ -7,7 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from accord.grader.errors import DataError
-from accord.grader.formats import codeforces, contests, multipl_e, scripts
+from accord.grader.formats import codeforces, commands, contests, multipl_e, scripts
 from accord.grader.formats.pairs import has_outputs
 from accord.grader.formats.sources import ProblemSource
 from accord.grader.tasks.kinds.base import Tests
@@ -29,6 +29,11 @@ class Layout(msgspec.Struct, frozen=True):
     """Returns a problem's id, given the row's id and its language."""
     describe_missing_tests: Callable[[ProblemSource], str] = lambda _: ""
     """Returns a sentence if the row shows that it has only a part of its problem's tests."""
+
+
+def _read_code(source: ProblemSource) -> Tests:
+    is_command = source.name == "test_command"
+    return commands.read_command(source) if is_command else scripts.read_scripts(source)
 
 
 LAYOUTS = (
@@ -73,9 +78,9 @@ LAYOUTS = (
         is_generic=True,
     ),
     Layout(
-        "Python code",
+        "code",
         lambda source: not has_outputs(source.value),
-        scripts.read_scripts,
+        _read_code,
         is_generic=True,
     ),
 )

@@ -5,6 +5,7 @@ The tests are uploaded as they are read, so a problem holds only references to t
 
 from __future__ import annotations
 
+import json
 import keyword
 import marshal
 from collections.abc import Collection, Sequence
@@ -20,12 +21,14 @@ from accord.grader.formats import comparisons, limits
 from accord.grader.formats.checkers import read_checker
 from accord.grader.formats.encodings import convert, decode_text, load_json
 from accord.grader.formats.fields import Row, advise_option, is_blank
+from accord.grader.formats.files import is_sql
 from accord.grader.formats.sources import NO_TESTS_MESSAGE, ProblemSource
+from accord.grader.guest import sql_runner
 from accord.grader.tasks.contents import ContentStore, Fields
 from accord.grader.tasks.excerpts import PublicTest, quote_input, shorten
 from accord.grader.tasks.kinds.base import Tests
 from accord.grader.tasks.kinds.calls import CallTests
-from accord.grader.tasks.kinds.stdin import StdinTests, plan_replay
+from accord.grader.tasks.kinds.stdin import SqlSetup, StdinTests, plan_replay
 from accord.grader.tasks.preludes import Prelude
 
 _INPUT_NAMES = ("inputs", "input", "stdin")
@@ -47,6 +50,7 @@ _MARSHAL_VERSION = 2
 _MAX_PUBLIC_CALLS = 100
 """Further ones are treated as hidden, because each takes a request of its own."""
 _MAX_SHORT_ARGUMENT_BYTES = 256
+_SQL_TYPES = (int, float, str, bytes, type(None))
 
 
 class Harness(msgspec.Struct, frozen=True, kw_only=True):
@@ -253,6 +257,9 @@ def build_stdin_tests(
         raise DataError(NO_TESTS_MESSAGE)
 
     store = source.store
+    sql = None
+    if is_sql(source.row, source.options):
+        sql, pairs = _read_sql(source, pairs)
     pairs = [(_to_text(given), _to_text(expected)) for given, expected in pairs]
     # The last key makes the order of the tests independent of their order in the row.
     order = sorted(range(len(pairs)), key=lambda n: (n not in public, len(pairs[n][0]), pairs[n]))
@@ -264,7 +271,11 @@ def build_stdin_tests(
         cases = [case | {"files": {harness.input_file: case["stdin"]}} for case in cases]
 
     checker = read_checker(source)
-    comparison = checker or _choose_comparison(source, harness, outputs)
+    comparison = checker or (
+        {"type": "exact"}
+        if sql and sql.compares_rows
+        else _choose_comparison(source, harness, outputs)
+    )
     if harness.output_file:
         comparison = {"file": harness.output_file} | comparison
 
@@ -283,7 +294,38 @@ def build_stdin_tests(
         max_output_chars=max(map(len, outputs)),
         shortest_output=outputs[shortest],
         replay=plan_replay(cases, outputs, store) if has_program else None,
+        sql=sql,
     )
+
+
+def _read_sql(source: ProblemSource, pairs: Pairs) -> tuple[SqlSetup, Pairs]:
+    """Return how SQL replies run, and the tests with each list of rows as a text. Raises DataError."""
+    are_rows = [
+        isinstance(expected, list | tuple)
+        and all(isinstance(row, list | tuple) for row in expected)
+        for _, expected in pairs
+    ]
+    # An empty list can also stand for no lines.
+    kinds = {
+        is_rows for is_rows, (_, expected) in zip(are_rows, pairs, strict=True) if expected != []
+    }
+    if len(kinds) > 1:
+        raise DataError(
+            "Some of its outputs are lists of rows, and some are texts. Use one of the two."
+        )
+
+    if compares_rows := all(are_rows):
+        values = (value for _, rows in pairs for row in rows for value in row)
+        if not all(isinstance(value, _SQL_TYPES) for value in values):
+            raise DataError("Its expected rows may only have numbers, texts, bytes and null.")
+        pairs = [(given, sql_runner.format_rows(rows)) for given, rows in pairs]
+
+    inputs = json.dumps(sorted({_to_text(given) for given, _ in pairs}))
+    has_database = sql_runner.DATABASE_PATH in source.files.program
+    setup = SqlSetup(
+        inputs=source.store.add(inputs), compares_rows=compares_rows, has_database=has_database
+    )
+    return setup, pairs
 
 
 def _build_call_tests(

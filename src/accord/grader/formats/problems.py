@@ -14,13 +14,15 @@ from accord.grader.formats import contests
 from accord.grader.formats.comparisons import parse_compare_option
 from accord.grader.formats.encodings import MAX_PARSED_CHARS, convert, decode_text
 from accord.grader.formats.fields import Row
+from accord.grader.formats.files import read_files, read_reply_path
 from accord.grader.formats.layouts import find_layout
 from accord.grader.formats.pairs import has_outputs
 from accord.grader.formats.sources import ProblemSource
 from accord.grader.options import ReadOptions, TaskOptions
 from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags, add_own_tags
 from accord.grader.tasks.contents import ContentStore
-from accord.grader.tasks.kinds.base import Tests, read_language
+from accord.grader.tasks.files import place_files
+from accord.grader.tasks.kinds.base import RunMode, Tests, read_language
 from accord.grader.tasks.problem import MAX_TRIED_SOLUTIONS, Problem
 
 MISSING_TESTS_WARNING = (
@@ -37,12 +39,14 @@ def build_read_options(
     compare: str | Mapping[str, Any] | None,
     language: str | None,
     *,
+    files: str | os.PathLike[str] | None = None,
     starts_in_reasoning: bool,
     reasoning_tags: Sequence[str] | None,
 ) -> ReadOptions:
     """Check the user's options, so that a wrong one is not taken for a broken problem. Raises ValueError."""
-    if checkers is not None and not Path(checkers).is_dir():
-        raise ValueError(f"checkers: {checkers} is not a directory.")
+    for name, directory in {"checkers": checkers, "files": files}.items():
+        if directory is not None and not Path(directory).is_dir():
+            raise ValueError(f"{name}: {directory} is not a directory.")
     try:
         language = language and read_language(language)
     except DataError as error:
@@ -50,6 +54,7 @@ def build_read_options(
     return ReadOptions(
         task=task,
         checkers=None if checkers is None else Path(checkers).absolute(),
+        files=None if files is None else Path(files).resolve(),
         compare={} if compare is None else parse_compare_option(compare),
         language=language or "",
         starts_in_reasoning=starts_in_reasoning,
@@ -78,7 +83,13 @@ def read_problem(
             raise DataError("A compressed field expands to too much code. Store it as plain text.")
         solution_field, solutions = _find_solutions(row)
         source = ProblemSource(
-            row=row, name=name, value=value, solutions=solutions, store=store, options=options
+            row=row,
+            name=name,
+            value=value,
+            solutions=solutions,
+            files=read_files(row, store, options),
+            store=store,
+            options=options,
         )
         layout = find_layout(source)
         tests = layout.read(source)
@@ -92,17 +103,33 @@ def read_problem(
         )
 
     language, solution_language = _choose_languages(source, tests)
+    _check_files(source, tests, language)
     codes = (tests.extract_code(text, solution_language) for text in solutions[:max_solutions])
     return Problem(
         id=layout.format_id(read_id(row) or default_id, language),
         difficulty=contests.read_difficulty(row),
         language=language,
         tests=tests,
+        files=source.files,
         solutions=tuple(code for code in codes if not code.refusal),
         solution_language=solution_language,
         solution_field=solution_field,
         missing_tests=layout.describe_missing_tests(source),
     )
+
+
+def _check_files(source: ProblemSource, tests: Tests, language: str) -> None:
+    """Raise DataError if a row's files, or the name of its reply, would have no effect or replace others."""
+    if source.files.tests and not tests.reads_files:
+        raise DataError(
+            "It has test_files, but nothing could read them. Add a checker, or give them to the program "
+            "as files."
+        )
+    if read_reply_path(source.row) and not tests.names_reply:
+        raise DataError(
+            "It has a reply_file, which only tests that are code or a command use. Remove it."
+        )
+    place_files(tests.write_program("", language, RunMode(options=TaskOptions())), source.files.all)
 
 
 def _choose_languages(source: ProblemSource, tests: Tests) -> tuple[str, str]:

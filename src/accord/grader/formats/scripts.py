@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
@@ -12,6 +13,7 @@ from accord.grader import python_source
 from accord.grader.errors import DataError
 from accord.grader.formats.encodings import convert
 from accord.grader.formats.fields import Document, Row, advise_option, is_blank
+from accord.grader.formats.files import read_reply_path
 from accord.grader.formats.limits import add_interpreter_memory, read_limit
 from accord.grader.formats.pairs import has_outputs
 from accord.grader.formats.sources import NO_TESTS_MESSAGE, ProblemSource
@@ -96,18 +98,26 @@ def read_code_r1(source: ProblemSource) -> ScriptTests:
     return msgspec.structs.replace(tests, seconds=_CODE_R1_TIMEOUT_SECONDS)
 
 
-def read_scripts(source: ProblemSource, default_setup: str = "") -> ScriptTests:
-    """Read one script, or a list of assertions or scripts. Raises DataError."""
+def read_scripts(
+    source: ProblemSource,
+    default_setup: str = "",
+    *,
+    groups: Sequence[object] = (),
+    is_first_public: bool = False,
+) -> ScriptTests:
+    """Read one script, or a list of assertions or scripts. Raises DataError.
+
+    If the row has several such fields, ``groups`` has their values. The first may be marked as public.
+    """
     row = source.row
     value = source.value
     _check_languages([row.get("language"), row.fields.get("programming_language")])
     _check_shape(source)
 
-    scripts, interface = _list_scripts(row, value)
-    entry_point = row.get("entry_point") or []
-    expressions = convert(
-        [entry_point] if isinstance(entry_point, str) else entry_point, list[str], "entry_point"
-    )
+    listed = [_list_scripts(row, group) for group in groups or [value]]
+    scripts = [script for group, _ in listed for script in group]
+    interface = [name for _, names in listed for name in names]
+    expressions = list_entry_points(row)
     declared = list(map(script_analysis.read_entry_name, expressions))
 
     seconds = _OTHER_TIMEOUT_SECONDS if isinstance(value, str) else _LIST_TIMEOUT_SECONDS
@@ -136,10 +146,13 @@ def read_scripts(source: ProblemSource, default_setup: str = "") -> ScriptTests:
     if not _CHECK_PATTERN.search(setup + test):
         raise DataError("Its test has no assertion, so wrong results would pass. Add one.")
 
-    scaffold, solution = _build_scaffold(source, test, declared, setup)
+    module = _read_module(source, test)
+    files = source.files
+    scaffold, solution = _build_scaffold(source, test, declared, setup, module)
     own_code = scaffold.assemble(solution)
     return ScriptTests(
         scripts=tuple(scripts),
+        public_count=len(listed[0][0]) if is_first_public else 0,
         scaffold=scaffold,
         needs=script_analysis.find_needs(
             test,
@@ -148,11 +161,39 @@ def read_scripts(source: ProblemSource, default_setup: str = "") -> ScriptTests:
             interface,
             is_declared=bool(declared),
             has_solution=bool(solution),
+            own_module=module,
+            fixed_files=[
+                *files.tests,
+                *(path for path, file in files.program.items() if file.is_large),
+            ],
         ),
         helpers=script_analysis.collect_helpers(test, own_code, scaffold.entry_points),
         seconds=read_limit(source, "time_limit") or seconds,
         memory_bytes=add_interpreter_memory(read_limit(source, "memory_limit")) or memory_bytes,
     )
+
+
+def list_entry_points(row: Row) -> list[str]:
+    """Return the row's entry points, such as ``Solution().add``. Raises DataError."""
+    value = row.get("entry_point") or []
+    return convert([value] if isinstance(value, str) else value, list[str], "entry_point")
+
+
+def _read_module(source: ProblemSource, test: str) -> str:
+    """Return the name under which the row says that its tests import the reply, or an empty string."""
+    path = read_reply_path(source.row)
+    module = path.removesuffix(".py")
+    if path and (module == path or not module.isidentifier() or module in sys.stdlib_module_names):
+        raise DataError(
+            f"Its tests cannot import the reply_file {path}. Give a name such as bowling.py, which no "
+            "module of the standard library has."
+        )
+    if (imported := module or script_analysis.find_program_module(test)) in source.files.modules:
+        raise DataError(
+            f"Its tests import the reply as {imported}, but one of its files has that name too. Rename it, "
+            "or name it as the reply_file."
+        )
+    return module
 
 
 def _check_shape(source: ProblemSource) -> None:
@@ -170,6 +211,8 @@ def _check_shape(source: ProblemSource) -> None:
 def _list_scripts(row: Row, value: object) -> tuple[list[str], list[str]]:
     """Return the scripts that run apart from each other, and the interface that they declare."""
     interface: list[str] = []
+    if is_blank(value):
+        return [], interface
     if isinstance(value, str):
         scripts = [value]
     elif isinstance(value, list) and isinstance(value[0], dict):
@@ -193,12 +236,12 @@ def _list_scripts(row: Row, value: object) -> tuple[list[str], list[str]]:
 
 
 def _build_scaffold(
-    source: ProblemSource, test: str, declared: Sequence[str], setup: str
+    source: ProblemSource, test: str, declared: Sequence[str], setup: str, module: str
 ) -> tuple[Scaffold, str]:
     """Return the scaffold, and the code of the first solution, which is empty if there is none."""
     solutions = source.solutions
     prompt = _find_prompt(source.row, solutions[0] if solutions else "")
-    names = {*declared, *script_analysis.list_named_entry_points(test)}
+    names = {*declared, *script_analysis.list_named_entry_points(test, module)}
     is_leetcode = "Solution" in names or source.name == "functional"
     if is_leetcode:
         setup = _add_nodes(setup, prompt, python_source.list_undefined_names(test) - names)
@@ -211,7 +254,7 @@ def _build_scaffold(
     if not names:
         program = scaffold.assemble(solution) if solution else ""
         names = script_analysis.guess_entry_points(test, setup, program)
-    elif not declared and script_analysis.find_program_module(test):
+    elif not declared and (module or script_analysis.find_program_module(test)):
         # Such tests run after "from solution import *", so they may leave out some of their imports.
         undefined = python_source.list_undefined_names(test)
         names |= undefined & python_source.list_definitions(solution)
@@ -281,5 +324,5 @@ def _check_languages(names: Iterable[object]) -> None:
         if isinstance(name, str) and name.strip() and not _PYTHON_PATTERN.match(name):
             raise DataError(
                 f"Its language is {name[:50]}, and tests that are code must be Python. For other "
-                "languages, use inputs and outputs, or MultiPL-E's layout."
+                "languages, use inputs and outputs, or a test_command."
             )

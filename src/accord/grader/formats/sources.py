@@ -9,6 +9,7 @@ import msgspec
 from accord.grader.formats.fields import Row
 from accord.grader.options import ReadOptions
 from accord.grader.tasks.contents import ContentStore
+from accord.grader.tasks.files import RowFiles
 
 NO_TESTS_MESSAGE = "It has no tests, so any program would pass."
 
@@ -22,6 +23,7 @@ class ProblemSource(msgspec.Struct, frozen=True, kw_only=True):
     value: Any
     """The field's decoded value."""
     solutions: list[str]
+    files: RowFiles
     store: ContentStore
     """Where the tests are uploaded."""
     options: ReadOptions

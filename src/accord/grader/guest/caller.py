@@ -114,7 +114,8 @@ def _raise_last_error(*_arguments: object) -> NoReturn:
 
 def __getattr__(name: str) -> Any:
     """Return a stand-in for the sample's function, so that feedback names the call that has raised."""
-    if name.startswith("__"):
+    is_defined = name in vars(_sample) or hasattr(vars(_sample).get("Solution"), name)
+    if name.startswith("__") or not is_defined:
         raise AttributeError(name)
     return _raise_last_error
 

@@ -15,8 +15,9 @@ from accord.grader import labels
 from accord.grader.memo import Memo
 from accord.grader.options import TaskOptions
 from accord.grader.replies.extraction import Code
-from accord.grader.tasks.contents import ContentStore, Fields
-from accord.grader.tasks.kinds.base import Files, RunMode, Stage, Tests
+from accord.grader.tasks.contents import Content, ContentStore, Fields
+from accord.grader.tasks.files import FileTree, place_files
+from accord.grader.tasks.kinds.base import RunMode, Stage
 from accord.grader.tasks.problem import Problem
 
 _MIN_WALL_SECONDS = 1.0
@@ -58,18 +59,23 @@ class TaskBuilder:
         """Return the task that judges a program. Raises DataError, and the client's errors."""
         tests = program.problem.tests
         mode = self._get_mode(program)
+        row_files = mode.files.all if tests.is_never_isolated else mode.files.program
 
         if program.code.refusal:  # an evaluation has a task for each sample, which its pages count
             files = {"reply.txt": program.code.text}
-            fields: Fields = {"execute": {"command": ["false"]}}
+            fields: Fields = {
+                "execute": {"command": ["false"]},
+                "source": self.store.add_source(files),
+            }
         else:
             files = tests.write_program(program.code.text, program.language, mode)
             limits = tests.choose_limits(mode)
             if program.max_seconds < tests.choose_seconds(mode):
                 limits["cpu"] = program.max_seconds
             fields = {
-                "language": program.language,
+                "language": tests.choose_runtime(program.language),
                 "limits": limits,
+                **self._add_files(files, row_files),
                 **self._environment,
                 **tests.choose_compile_step(program.language),
                 **self._get_suite(program),
@@ -84,19 +90,22 @@ class TaskBuilder:
         return {
             "name": f"{program.problem.name}, sample {program.name}",
             "labels": _build_labels(program, mode, code_path=next(iter(files))),
-            "source": self.store.add_source(files),
             **fields,
         }
 
-    def build_auxiliary(self, name: str, tests: Tests, files: Files) -> Fields:
-        """Return a task that runs a Python program with the limits of these tests, but without them."""
+    def build_auxiliary(self, name: str, problem: Problem, files: Mapping[str, Content]) -> Fields:
+        """Return a task that runs a Python program with a problem's limits and files, but not its tests."""
         return {
             "name": name,
             "language": "python",
-            "source": self.store.add_source(files),
-            "limits": tests.choose_limits(RunMode(options=self.options)),
+            "limits": problem.tests.choose_limits(RunMode(options=self.options)),
+            **self._add_files(files, problem.files.program),
             **self._environment,
         }
+
+    def _add_files(self, own: Mapping[str, Content], row_files: FileTree) -> Fields:
+        copied, linked = place_files(self.store.add_source(own)["files"], row_files)
+        return {"source": {"files": copied}} | ({"read_only_files": linked} if linked else {})
 
     def count_tests(self, problem: Problem) -> int:
         return self._test_counts.get(problem.tests_digest, problem.tests.count_tests)
@@ -125,6 +134,7 @@ class TaskBuilder:
     def _get_mode(self, program: ProgramToJudge) -> RunMode:
         return RunMode(
             options=self.options,
+            files=program.problem.files,
             isolation=program.isolation,
             results=program.results,
             stage=program.stage,

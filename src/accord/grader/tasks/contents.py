@@ -6,6 +6,7 @@ import hashlib
 import io
 import itertools
 import json
+import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import IO, Any
 
@@ -51,9 +52,20 @@ class ContentStore:
         """Return a content that all tasks of a problem have."""
         return self._add(_encode(value), _MAX_SHARED_INLINE_BYTES)
 
-    def add_source(self, files: Mapping[str, str]) -> Fields:
-        """Return a ``source`` with these texts, by their paths."""
-        return {"files": {path: self.add(text) for path, text in files.items()}}
+    def add_file(self, file: IO[bytes]) -> Content:
+        """Return a large file on the disk as a content. It is read only once, unless it changes."""
+        info = os.fstat(file.fileno())
+        key = f"{info.st_dev} {info.st_ino} {info.st_size} {info.st_ctime_ns}"
+        return self._references.get(key, lambda: self._upload(file))
+
+    def add_source(self, files: Mapping[str, Content]) -> Fields:
+        """Return a ``source`` with these files, by their paths. Each is a text, or a content already."""
+        return {
+            "files": {
+                path: self.add(file) if isinstance(file, str) else file
+                for path, file in files.items()
+            }
+        }
 
     def add_cases(self, cases: Sequence[Fields], *, has_few_tasks: bool = False) -> Cases:
         """Return the ``cases`` of a problem's tasks. Raises DataError if there are too many.

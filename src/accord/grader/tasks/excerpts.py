@@ -15,6 +15,10 @@ class PublicTest(msgspec.Struct, frozen=True):
     expected: str
 
 
+PUBLIC_CODE = PublicTest("", "")
+"""Stands for public assertions. The message about their failure quotes what matters."""
+
+
 def shorten(text: str, max_chars: int = MAX_EXCERPT_CHARS) -> str:
     """Return the beginning of a text. It ends with an ellipsis if there is more.
 

@@ -8,6 +8,7 @@ import hashlib
 import msgspec
 
 from accord.grader.replies.extraction import Code
+from accord.grader.tasks.files import RowFiles
 from accord.grader.tasks.kinds.base import Tests
 
 MAX_TRIED_SOLUTIONS = 3
@@ -23,6 +24,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     language: str
     """The language of the replies."""
     tests: Tests
+    files: RowFiles = RowFiles()
     solutions: tuple[Code, ...]
     solution_language: str
     solution_field: str
@@ -31,7 +33,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @functools.cached_property
     def tests_digest(self) -> str:
-        return hashlib.sha256(repr(self.tests).encode()).hexdigest()
+        return hashlib.sha256(f"{self.tests!r}{self.files or ''}".encode()).hexdigest()
 
     @functools.cached_property
     def digest(self) -> str:

@@ -19,7 +19,7 @@ from accord.grader.python_source import list_nodes
 from accord.grader.tasks.preludes import find_usual_import
 
 PROGRAM_MODULES = ("solution", "main")
-"""The names under which tests import the program."""
+"""The names under which tests import the program, unless their row names another."""
 _PATCHED_MODULE_PATTERN = re.compile(r"""\bpatch\(\s*["'](\w+)\.""")
 _DATETIME_CLASS_PATTERN = re.compile(r"(?<!\.)\bdatetime\.(?:now|today|utc|strptime|from|combine)")
 _THIRD_PARTY_IMPORTS = {"np": "numpy as np", "pd": "pandas as pd", "pytest": "pytest"}
@@ -73,7 +73,7 @@ def has_uncalled_check(test: str) -> bool:
 
 
 def find_program_module(test: str) -> str:
-    """Return the name under which a test imports the program, or an empty string."""
+    """Return the usual name under which a test imports the program, or an empty string."""
     imported = python_source.list_imports(python_source.parse(test))
     imported.update(_PATCHED_MODULE_PATTERN.findall(test))
     return next((name for name in PROGRAM_MODULES if name in imported), "")
@@ -86,7 +86,7 @@ def list_foreign_imports(sources: Iterable[str]) -> set[str]:
     return modules - {"__main__", *PROGRAM_MODULES}
 
 
-def list_named_entry_points(test: str) -> set[str]:
+def list_named_entry_points(test: str, own_module: str = "") -> set[str]:
     r"""Return the names that a test imports from the program or passes to ``check``, and ``Solution``.
 
     >>> sorted(list_named_entry_points("from solution import f\ndef check(c): helper(c)\ncheck(g)"))
@@ -95,13 +95,14 @@ def list_named_entry_points(test: str) -> set[str]:
     tree = python_source.parse(test)
     undefined = python_source.list_undefined_names(test)
     names = undefined & {"Solution"}
+    modules = (own_module,) if own_module else PROGRAM_MODULES
     module_aliases = set()
     for node in list_nodes(tree):
         match node:
-            case ast.ImportFrom(module=module, names=aliases) if module in PROGRAM_MODULES:
+            case ast.ImportFrom(module=module, names=aliases) if module in modules:
                 names |= {alias.name for alias in aliases} - {"*"}
             case ast.Import(names=aliases):
-                module_aliases |= {a.asname or a.name for a in aliases if a.name in PROGRAM_MODULES}
+                module_aliases |= {a.asname or a.name for a in aliases if a.name in modules}
             case ast.Attribute(value=ast.Name(id=owner), attr=name) if owner in module_aliases:
                 names.add(name)
             case ast.Call(func=ast.Name(id="check"), args=[ast.Name(id=name)]):
@@ -158,8 +159,14 @@ def find_needs(
     *,
     is_declared: bool,
     has_solution: bool,
+    own_module: str = "",
+    fixed_files: Collection[str] = (),
 ) -> Needs:
-    """Return what a test needs. ``is_declared`` says whether the row names the entry points."""
+    """Return what a test needs.
+
+    ``is_declared`` says whether the row names the entry points, and ``own_module`` is the name that it gives
+    the program. ``fixed_files`` are the paths of its files that the program cannot change.
+    """
     tree = python_source.parse(test)
     names = {*entry_points, *_list_parameters_of_check(tree)}
     classes = [name for name in entry_points if name[0].isupper()]
@@ -177,7 +184,7 @@ def find_needs(
     ]
 
     obstacle = ""
-    if len(entry_points) > 1 and not (is_declared or list_named_entry_points(test)):
+    if len(entry_points) > 1 and not (is_declared or list_named_entry_points(test, own_module)):
         obstacle = (
             "The problem names no entry point, so a sample could replace a helper among "
             f"{', '.join(entry_points)}."
@@ -185,10 +192,11 @@ def find_needs(
     elif not has_solution and members and _uses_operators(tree, classes):
         obstacle = "The test applies an operator to an object of the program."
     elif not has_solution:
-        obstacle = _find_obstacle(tree, calls, _find_imports(test, own_code, entry_points), names)
+        imports = _find_imports(test, own_code, entry_points)
+        obstacle = _find_obstacle(tree, calls, imports, names, fixed_files)
 
     return Needs(
-        module=find_program_module(test),
+        module=own_module or find_program_module(test),
         interface=tuple(sorted(members.union(interface))),
         write_back=_expects_changes(tree, calls),
         obstacle=obstacle,
@@ -243,11 +251,19 @@ def _uses_operators(tree: ast.Module, classes: Collection[str]) -> bool:
 
 
 def _find_obstacle(
-    tree: ast.Module, calls: Iterable[ast.Call], imports: dict[str, str], own_names: set[str]
+    tree: ast.Module,
+    calls: Iterable[ast.Call],
+    imports: dict[str, str],
+    own_names: set[str],
+    fixed_files: Collection[str],
 ) -> str:
     if unknown := [name for name, statement in imports.items() if not statement]:
         return f"The test uses {', '.join(unknown)}, which the problem does not define."
-    called = {ast.unparse(node.func) for node in list_nodes(tree) if isinstance(node, ast.Call)}
+    called = {
+        ast.unparse(node.func)
+        for node in list_nodes(tree)
+        if isinstance(node, ast.Call) and not _reads_fixed_file(node, fixed_files)
+    }
     parts = {part for name in called for part in name.split(".")}
     if used := (called & _UNISOLATED_CALLS | parts & _UNISOLATED_NAMES) - own_names:
         return f"The test uses {min(used)}, and there is no solution to try that with."
@@ -256,6 +272,13 @@ def _find_obstacle(
         if isinstance(argument, ast.Lambda) or _read_last_name(argument) in functions:
             return "The test passes a function to the program."
     return ""
+
+
+def _reads_fixed_file(call: ast.Call, fixed_files: Collection[str]) -> bool:
+    match call:
+        case ast.Call(func=ast.Name(id="open"), args=[ast.Constant(value=str(path)), *_]):
+            return path.removeprefix("./") in fixed_files
+    return False
 
 
 def _list_parameters_of_check(tree: ast.Module) -> list[str]:

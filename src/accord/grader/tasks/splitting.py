@@ -31,6 +31,8 @@ class Part(msgspec.Struct, frozen=True):
     checker_args: tuple[str, ...] = ()
     own_source: str = ""
     """The code that sets this test apart from the script's others. Empty if it is the whole script."""
+    script: int = 0
+    """The position of its script."""
 
 
 def split_scripts(scripts: Sequence[str], entry_points: Collection[str]) -> list[Part]:
@@ -40,7 +42,11 @@ def split_scripts(scripts: Sequence[str], entry_points: Collection[str]) -> list
     ['import math\nassert f(1)', 'import math\nassert f(2)']
     """
     max_count = MAX_CASES // len(scripts)
-    return [part for script in scripts for part in _split_script(script, entry_points, max_count)]
+    return [
+        msgspec.structs.replace(part, script=position)
+        for position, script in enumerate(scripts)
+        for part in _split_script(script, entry_points, max_count)
+    ]
 
 
 def order_parts(parts: Sequence[Part]) -> list[int]:

@@ -59,6 +59,7 @@ class LibraryChecker:
 
         Raises MissingLibrary if correct programs in that language would fail the problem.
         """
+        language = problem.tests.choose_runtime(language)
         try:
             if language == "python":
                 return self._identities.get(language, lambda: self._probe_python([])[1])
@@ -175,7 +176,7 @@ def _list_required_modules(problem: Problem) -> set[str]:
     if problem.language != "python":
         return set()
     solution = problem.solutions[0].text if problem.solutions else ""
-    return problem.tests.list_required_modules(solution)
+    return problem.tests.list_required_modules(solution) - problem.files.modules
 
 
 def _list_imports(problem: Problem, code: str) -> set[str]:
@@ -187,19 +188,28 @@ def _list_imports(problem: Problem, code: str) -> set[str]:
         for part in (match[1] or match[2]).split(",")
     )
     names = (clause.split()[0].partition(".")[0] for clause in clauses if clause.strip())
-    return {name for name in names if name.isidentifier() and name not in sys.stdlib_module_names}
+    return set(filter(str.isidentifier, names)) - sys.stdlib_module_names - problem.files.modules
 
 
 def _advise(modules: Collection[str], environment: str | None) -> str:
-    if environment:
-        return f"Add them to the environment {environment}, with: accord env create"
+    """Return how to get modules. A command names only known ones: anyone can publish the others' names."""
+    known = set(PRESETS["python"].install.benchmark_libraries.conda)
+    unknown = [module for module in modules if module not in known]
     create = (
-        f"accord env create benchmarks {' '.join(modules)}, then add --env benchmarks, or in Python "
-        'environment="benchmarks"'
+        f"accord env create benchmarks {'PACKAGES' if unknown else ' '.join(modules)}, then add "
+        '--env benchmarks, or in Python environment="benchmarks"'
     )
-    if set(modules) <= set(PRESETS["python"].install.benchmark_libraries.conda):
-        return f"Run: {format_install_command(['python'])}. Or, only for yourself: {create}"
-    return f"Run, with the names of the modules' packages: {create}"
+    if environment:
+        create = f"accord env create, to add them to the environment {environment}"
+
+    if unknown:
+        return (
+            f'If the tests import the reply as {unknown[0]}, give the row "reply_file": "{unknown[0]}.py". '
+            f"Put a helper module among the row's files. For published packages, run: {create}"
+        )
+    if environment:
+        return f"Run: {create}"
+    return f"Run: {format_install_command(['python'])}. Or, only for yourself: {create}"
 
 
 def _language_error(language: str, fault: str) -> MissingLibrary:

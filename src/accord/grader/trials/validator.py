@@ -47,6 +47,11 @@ def find_fixed_isolation(problem: Problem) -> TestIsolation | None:
     return problem.tests.fixed_isolation or (None if problem.solutions else _STRICT_ISOLATION)
 
 
+def shows_flaw(problem: Problem, outcome: SampleResult) -> bool:
+    """Return whether a reply's outcome shows that its problem is broken, which the trials have missed."""
+    return outcome.is_score_out_of_range or (outcome.test_lacks_file and not problem.solutions)
+
+
 def plan_program(
     problem: Problem, decision: Decision, code: Code, name: str, language: str = ""
 ) -> ProgramToJudge:
@@ -87,8 +92,10 @@ class ProblemValidator:
         return [decisions[problem.digest] for problem in problems]
 
     def reject(self, problem: Problem, outcome: SampleResult) -> Decision:
-        """Return and remember that a problem is broken, because a reply's score is out of range."""
-        decision = _reject_score(outcome)
+        """Return and remember that a problem is broken, as ``shows_flaw`` has found."""
+        decision = (
+            _reject_score(outcome) if outcome.is_score_out_of_range else _reject_file(outcome)
+        )
         self._decisions.put(problem.digest, decision)
         return decision
 
@@ -215,7 +222,7 @@ class ProblemValidator:
     def _record_solutions(self, problems: Sequence[Problem]) -> dict[str, Recording]:
         """Return a recording for each problem whose expected results can be recorded, by its digest."""
         recorders = [
-            (problem, self._builder.build_auxiliary("results of a solution", problem.tests, files))
+            (problem, self._builder.build_auxiliary("results of a solution", problem, files))
             for problem in problems
             if problem.solutions and (files := problem.tests.write_recorder())
         ]
@@ -270,7 +277,7 @@ class ProblemValidator:
     def _try_setups(self, problems: Sequence[Problem], decisions: _Decisions) -> _Decisions:
         """Return a decision for each problem whose prompt or setup fails. A solution would have shown it."""
         tasks = {
-            problem.digest: self._builder.build_auxiliary("prompt and setup", problem.tests, files)
+            problem.digest: self._builder.build_auxiliary("prompt and setup", problem, files)
             for problem in problems
             if not problem.solutions
             and not decisions[problem.digest].flaw
@@ -332,6 +339,12 @@ def _reject_score(outcome: SampleResult) -> Decision:
     return _cannot_run(f"{outcome.reason} {SCORE_RANGE_ADVICE}")
 
 
+def _reject_file(outcome: SampleResult) -> Decision:
+    return _cannot_run(
+        f"Its test opens a file that it lacks: {outcome.reason} Add it to its test_files."
+    )
+
+
 def _find_checker_flaw(
     outcomes: Mapping[str, SampleResult], *, may_have_only_scores: bool = False
 ) -> Decision | None:
@@ -385,6 +398,8 @@ def _correct_by_empty_program(
         return replace(decision, flaw=Flaw.EMPTY_PASSES, reason=f"{subject} passes its tests.")
     if outcome.is_bad_input or outcome.kills_executors:
         return _cannot_run(outcome.reason)
+    if outcome.test_lacks_file and not program.problem.solutions:
+        return _reject_file(outcome)
     if program.isolation == _STRICT_ISOLATION and outcome.isolation.unsupported:
         return replace(decision, isolation=make_unisolated(outcome.reason))
     return decision

@@ -2,7 +2,8 @@
 
 The model's text follows the rules for students, in ``core/grading/redaction.py``. A program can copy its
 input into its output, its exception or its exit code. So the text is built only from what may be shown:
-the compiler's messages, a public test, and verdicts. It is never made by removing something from a reason.
+the compiler's messages, the program's first import, a public test, and verdicts. It is never made by
+removing something from a reason.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import re
 
 from accord.grader import python_source
 from accord.grader.options import TaskOptions
-from accord.grader.tasks.excerpts import shorten
+from accord.grader.tasks.excerpts import MAX_EXCERPT_CHARS, PUBLIC_CODE, shorten
 from accord.grader.tasks.kinds.base import RunMode
 from accord.grader.verdicts.outcomes import describe_score
 from accord.grader.verdicts.runs import PublicFailure, Run
@@ -23,6 +24,9 @@ _UNSUPPORTED_MESSAGE = (
 )
 _MAX_COMPILER_CHARS = 4000
 _MAX_ERROR_LINE_CHARS = 300
+_MAX_MESSAGE_CHARS = 800
+_NEWLINE_PATTERN = re.compile(r"\r\n?|\n")
+_LINE_PATTERN = re.compile(r"\bline (\d{1,9})\b")
 _ERROR_LINE_PATTERN = re.compile(r"\berror\b(?:\[\w+]| \w+)?:|undefined reference", re.IGNORECASE)
 
 
@@ -66,8 +70,12 @@ def write_feedback(run: Run) -> str:
         return f"The program does not compile:\n{error}"
     if outcome.isolation.unsupported:  # the server does not say whether the test was a public one
         return _UNSUPPORTED_MESSAGE
+    if outcome.has_load_error and run.cases and run.cases[0].score < 1:  # no test has run before
+        return f"The program cannot be tested: {shorten(outcome.reason)}"
     if run.public_failure:
-        return _describe_public_failure(run.public_failure)
+        tests = run.program.problem.tests
+        has_checker = bool(tests.leniency and tests.leniency.has_checker)
+        return _describe_public_failure(run.public_failure, has_checker=has_checker)
     if any(case.score < 1 for case in run.cases):
         return f"A hidden test fails: {verdict}."
     return f"{verdict.capitalize()}."
@@ -85,28 +93,50 @@ def _find_syntax_error(run: Run) -> str | None:
     files = program.problem.tests.write_program(
         program.code.text, program.language, RunMode(options=TaskOptions())
     )
-    error = python_source.find_untrusted_syntax_error(next(iter(files.values())))
+    source = next(iter(files.values()))
+    error = python_source.find_untrusted_syntax_error(source)
     if error is None:
         return None
-    return shorten(f"{type(error).__name__}: {error.msg}\n{(error.text or '').rstrip()}".rstrip())
+
+    # The reply's code ends the file, after the problem's prompt and setup.
+    added_count = len(_NEWLINE_PATTERN.findall(source)) - len(
+        _NEWLINE_PATTERN.findall(program.code.text)
+    )
+    line = (error.lineno or 0) - added_count
+    place = f" in line {line}" if line > 0 else ""
+    message = _LINE_PATTERN.sub(
+        lambda match: f"line {max(1, int(match[1]) - added_count)}", error.msg
+    )
+    return shorten(
+        f"{type(error).__name__}{place}: {message}\n{(error.text or '').rstrip()}".rstrip()
+    )
 
 
-def _describe_public_failure(failure: PublicFailure) -> str:
+def _describe_public_failure(failure: PublicFailure, *, has_checker: bool) -> str:
     case = failure.case
     verdict = (
         f"score {describe_score(case.score)}"
         if case.verdict == "ok"
         else case.verdict.replace("_", " ")
     )
+    heading = f"A public test fails: {verdict}."
+    if failure.test is PUBLIC_CODE:
+        return f"{heading}\n\n{shorten(failure.message)}".rstrip()
+
     sections = {
         "Input": failure.test.input,
         "Expected output": failure.test.expected,
         "Actual output": failure.message if failure.output is None else failure.output,
     }
+    if failure.output is not None and failure.message:
+        is_cut = max(len(failure.output), len(failure.test.expected)) >= MAX_EXCERPT_CHARS
+        if has_checker or is_cut:
+            title = "The checker says" if has_checker else "First difference"
+            sections[title] = shorten(failure.message, _MAX_MESSAGE_CHARS)
     if failure.errors:
         sections["Standard error"] = failure.errors
 
     paragraphs = (
         f"{title}:\n{shorten(text).rstrip()}".rstrip() for title, text in sections.items()
     )
-    return "\n\n".join([f"A public test fails: {verdict}.", *paragraphs])
+    return "\n\n".join([heading, *paragraphs])

@@ -10,7 +10,7 @@ import msgspec
 
 from accord.client import Task
 from accord.core.grading.cases import MAX_TIMEOUTS_CHECK, TOTAL_TIMEOUT_CHECK
-from accord.core.grading.function_tests import NO_ANSWER_CHECK
+from accord.core.grading.function_tests import LOAD_CHECK, MISSING_FILE_CHECK, NO_ANSWER_CHECK
 from accord.core.lifecycle.status import Reason, display_status_of
 from accord.core.model.failures import FAILURE_KINDS, KILLS_EXECUTORS_MESSAGE
 from accord.core.model.result import SCORE_RANGE_CHECK, TestIsolation
@@ -59,6 +59,10 @@ class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
     """False if its compile step has failed, so that no test has run."""
     never_answered: bool = False
     """True if it timed out before a function test had got anything from it."""
+    has_load_error: bool = False
+    """True if an isolated function test could not load it. ``reason`` then has nothing of that test."""
+    test_lacks_file: bool = False
+    """True if an isolated function test has failed to open a file."""
     failed_line: int = 0
     """The line that the feedback names, or 0. For a function test, it is one of the test's code."""
     is_cut_short: bool = False
@@ -194,6 +198,8 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
         timed_out=line["verdict"] == "time_limit",
         is_compiled=line["status"] != "compile_failed",
         never_answered=line.get("feedback_check") == NO_ANSWER_CHECK,
+        has_load_error=line.get("feedback_check") == LOAD_CHECK,
+        test_lacks_file=line.get("feedback_check") == MISSING_FILE_CHECK,
         failed_line=int(location[1]) if location else 0,
         is_cut_short=line.get("feedback_check") == MAX_TIMEOUTS_CHECK,
         is_out_of_time=line.get("feedback_check") == TOTAL_TIMEOUT_CHECK,

@@ -47,6 +47,7 @@ class PublicFailure(msgspec.Struct, frozen=True, kw_only=True):
     errors: str = ""
     """The end of its standard error."""
     message: str = ""
+    """What the test, the comparison or the checker says."""
 
 
 class Run(msgspec.Struct, frozen=True, kw_only=True):
@@ -128,14 +129,21 @@ class RunReader:
         ]
         run = msgspec.structs.replace(run, cases=cases)
 
-        if (found := self._find_public_case(run)) and run.program.problem.tests.output_name:
-            index, test = found
+        if not (found := self._find_public_case(run)):
+            return run
+        index, test = found
+        if run.program.problem.tests.output_name:
             failure = self._read_failure(run, test, cases[index], results[index])
-            return msgspec.structs.replace(run, public_failure=failure)
-        return run
+        else:
+            failure = PublicFailure(test=test, case=cases[index], message=cases[index].message)
+        return msgspec.structs.replace(run, public_failure=failure)
 
     def _find_public_case(self, run: Run) -> tuple[int, PublicTest] | None:
-        return find_public_case(run) if self._reads_public_failures else None
+        program = run.program
+        is_second_task = program.stage is not Stage.TOGETHER and self._builder.has_parts(
+            program.problem
+        )
+        return find_public_case(run) if self._reads_public_failures and not is_second_task else None
 
     def _read_failure(
         self, run: Run, test: PublicTest, case: CaseRun, result: Case
@@ -157,6 +165,7 @@ class RunReader:
         return PublicFailure(
             test=test,
             case=case,
+            message=case.message,
             output=output.decode(errors="replace"),
             errors=errors.decode(errors="replace"),
         )

@@ -110,7 +110,7 @@ def test_a_syntax_error_comes_from_the_code_and_never_from_its_run():
         summarize(STDIN, "runtime_error", code, error="SyntaxError: secret")
         for code in ("print(1", "raise SyntaxError(input())")
     )
-    assert "SyntaxError: '(' was never closed\nprint(1" in write_feedback(real)
+    assert "SyntaxError in line 1: '(' was never closed\nprint(1" in write_feedback(real)
     assert write_feedback(forged) == "A hidden test fails: runtime error."
 
 

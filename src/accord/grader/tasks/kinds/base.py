@@ -20,8 +20,9 @@ from accord.grader.options import TaskOptions
 from accord.grader.replies.extraction import Code
 from accord.grader.replies.messages import Reply
 from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
-from accord.grader.tasks.contents import ContentStore, Fields
+from accord.grader.tasks.contents import Content, ContentStore, Fields
 from accord.grader.tasks.excerpts import PublicTest
+from accord.grader.tasks.files import RowFiles
 
 DATA_ISOLATION = TestIsolation(isolated=True, used_interface=())
 """How inputs and outputs are tested. They are only data, so no solution has to decide that."""
@@ -49,6 +50,7 @@ class RunMode(msgspec.Struct, frozen=True, kw_only=True):
     """How a problem's tests run."""
 
     options: TaskOptions
+    files: RowFiles = RowFiles()
     isolation: TestIsolation | None = None
     """None for the run of a solution that decides this.
 
@@ -98,7 +100,11 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
 
     is_always_isolated: ClassVar[bool] = False
     """True if they cannot run in the program's process, even on request."""
+    is_never_isolated: ClassVar[bool] = False
+    """True if they are a part of the program, which therefore gets their files."""
     supports_checker: ClassVar[bool] = False
+    names_reply: ClassVar[bool] = False
+    """True if a row can choose the name of the reply's file."""
     has_base_inputs: ClassVar[bool] = False
     """True if their first test case has a score of its own, as in EvalPlus."""
     starts_with_smallest: ClassVar[bool] = False
@@ -136,6 +142,15 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
 
     def choose_seconds(self, mode: RunMode) -> float:
         return min(mode.options.wall or self.seconds, mode.max_seconds)
+
+    def choose_runtime(self, language: str) -> str:
+        """Return the language of the task that runs a program in this language."""
+        return language
+
+    @property
+    def reads_files(self) -> bool:
+        """True if some code of theirs could use a row's files."""
+        return True
 
     @abstractmethod
     def choose_limits(self, mode: RunMode) -> dict[str, float]:
@@ -212,7 +227,7 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
         """None if the tests are code, which can accept any answer that it wants to."""
         return None
 
-    def write_setup_check(self) -> Files | None:
+    def write_setup_check(self) -> Mapping[str, Content] | None:
         """Return a Python program that runs only what the row puts before a reply, if there is any."""
         return None
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from accord.core.model.result import TestIsolation
 from accord.grader.errors import DataError
 from accord.grader.tasks.contents import Content, ContentStore, Fields
+from accord.grader.tasks.files import FileTree, place_files
 from accord.grader.tasks.kinds.base import (
     RunMode,
     Stage,
@@ -68,9 +69,29 @@ class FunctionTests(Tests, frozen=True, kw_only=True):
             access = self.describe_interface(mode.isolation)
             tester["entry_points"] = mode.isolation.entry_points or tester["entry_points"]
 
+        fields = choose_stop_rules(mode)
+        if files := self._select_files(mode):
+            copied, linked = place_files(tester.get("source", {}).get("files", {}), files)
+            tester |= {"source": {"files": copied}} if copied else {}
+            fields |= {"checker_files": linked} if linked else {}
+
         cases = [case | access for case in self._list_cases(mode)]
         listed = store.add_cases(cases, has_few_tasks=mode.has_few_tasks)
-        return {"cases": listed, "interactor": tester, **choose_stop_rules(mode)}
+        return {"cases": listed, "interactor": tester, **fields}
+
+    def _select_files(self, mode: RunMode) -> FileTree:
+        """Return the row's files that the tests need a copy of. With none, their tester can stay alive."""
+        is_beside_program = mode.isolation and not mode.isolation.isolated
+        return mode.files.tests if is_beside_program or not self.may_open_files else mode.files.all
+
+    @property
+    def may_open_files(self) -> bool:
+        """False if their source shows that they use none of the row's files."""
+        return False
+
+    @property
+    def reads_files(self) -> bool:
+        return False
 
     def count_cases(self) -> int:
         return len(self.list_whole_cases())

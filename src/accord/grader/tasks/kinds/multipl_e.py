@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Mapping
+from typing import ClassVar
 
 import msgspec
 
@@ -135,6 +136,8 @@ LANGUAGE_BY_ALIAS = {
 
 class MultiplETests(Tests, frozen=True, kw_only=True):
     """A problem in MultiPL-E's format. ``language`` is Accord's name for it."""
+
+    is_never_isolated: ClassVar[bool] = True
 
     language: str
     prompt: str

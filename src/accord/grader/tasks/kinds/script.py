@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Sequence
+from typing import ClassVar
 
+from accord.client.json_values import encode_text
 from accord.core.grading.function_tests import HELPERS_PATH
 from accord.core.model.result import TestIsolation
 from accord.grader import python_source
@@ -13,16 +15,22 @@ from accord.grader.replies.messages import Reply
 from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
 from accord.grader.tasks import proofs, script_analysis
 from accord.grader.tasks.contents import ContentStore, Fields
+from accord.grader.tasks.excerpts import PUBLIC_CODE, PublicTest
 from accord.grader.tasks.kinds.base import Files, RunMode, choose_memory, make_unisolated
 from accord.grader.tasks.kinds.functions import FunctionTests, write_stubs
 from accord.grader.tasks.scaffolds import Scaffold
 from accord.grader.tasks.splitting import Part, order_parts, split_scripts
+from accord.sandbox.guest.runtime.accord_isolation import allowlist
 
 
 class ScriptTests(FunctionTests, frozen=True, kw_only=True):
     """Scripts, each of which a program must pass."""
 
+    names_reply: ClassVar[bool] = True
+
     scripts: tuple[str, ...]
+    public_count: int = 0
+    """How many of the first scripts the model may see."""
     scaffold: Scaffold
     needs: script_analysis.Needs
     helpers: str
@@ -54,6 +62,16 @@ class ScriptTests(FunctionTests, frozen=True, kw_only=True):
             tester["modules"] = [self.needs.module]
         return tester
 
+    @property
+    def reads_files(self) -> bool:
+        return True
+
+    @property
+    def may_open_files(self) -> bool:
+        modules = [self.needs.module or "main"]
+        sources = (encode_text(source) for source in (*self.scripts, self.helpers))
+        return any(allowlist.list_libraries(source, modules) is None for source in sources)
+
     def list_whole_cases(self) -> list[Fields]:
         return [{"test": script} for script in self.scripts]
 
@@ -61,17 +79,24 @@ class ScriptTests(FunctionTests, frozen=True, kw_only=True):
         parts = self._split()
         return [
             {"test": parts[position].test, "checker_args": parts[position].checker_args}
-            for position in order_parts(parts)
+            for position in self._order(parts)
         ]
 
     def list_part_positions(self) -> Sequence[int]:
-        return order_parts(self._split())
+        return self._order(self._split())
 
     def count_tests(self) -> int:
         return len(self._split())
 
     def _split(self) -> list[Part]:
         return split_scripts(self.scripts, self.scaffold.entry_points)
+
+    def _order(self, parts: Sequence[Part]) -> list[int]:
+        """Return the positions of the parts: the public ones first, and then by size."""
+        return sorted(order_parts(parts), key=lambda n: parts[n].script >= self.public_count)
+
+    def find_public_test(self, case_index: int, failed_line: int) -> PublicTest | None:
+        return PUBLIC_CODE if case_index < self.public_count else None
 
     def describe_interface(self, isolation: TestIsolation) -> Fields:
         if isolation.used_interface is None:  # no solution has shown it
@@ -106,7 +131,7 @@ class ScriptTests(FunctionTests, frozen=True, kw_only=True):
 
     def list_required_modules(self, solution: str) -> set[str]:
         sources = [self.scaffold.assemble(solution), *self.scripts, self.helpers]
-        return script_analysis.list_foreign_imports(sources)
+        return script_analysis.list_foreign_imports(sources) - {self.needs.module}
 
 
 def _find_expected_literal(script: str) -> str:

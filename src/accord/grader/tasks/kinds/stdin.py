@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import ClassVar
 
 import msgspec
@@ -12,11 +12,12 @@ from msgspec.structs import replace
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS, DEFAULT_MAX_LIMITS
 from accord.core.model.result import TestIsolation
-from accord.grader.guest import replay
+from accord.grader.errors import DataError
+from accord.grader.guest import replay, sql_runner
 from accord.grader.replies.extraction import Code, Target, extract_code
 from accord.grader.replies.messages import Reply
 from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags
-from accord.grader.tasks.contents import Cases, ContentStore, Fields
+from accord.grader.tasks.contents import Cases, Content, ContentStore, Fields
 from accord.grader.tasks.excerpts import PublicTest
 from accord.grader.tasks.kinds.base import (
     DATA_ISOLATION,
@@ -77,6 +78,16 @@ def _is_clearly_different(outputs: list[list[str]], results: list[list[str]]) ->
     return changed_count >= max(_MIN_CHANGED_WORDS, total * _MIN_CHANGED_SHARE)
 
 
+class SqlSetup(msgspec.Struct, frozen=True, kw_only=True):
+    """What is particular to a row whose replies are SQL."""
+
+    inputs: Content
+    """The JSON list of the scripts that run before a reply."""
+    compares_rows: bool
+    """True if the expected outputs are sets of rows, as ``sql_runner.format_rows`` writes them."""
+    has_database: bool
+
+
 class StdinTests(Tests, frozen=True, kw_only=True):
     """Inputs with their expected outputs."""
 
@@ -102,9 +113,21 @@ class StdinTests(Tests, frozen=True, kw_only=True):
     """The expected output of the shortest test."""
     replay: Replay | None
     """Only for a checker that comes from the row, and so is not trusted yet."""
+    sql: SqlSetup | None = None
 
     def choose_language(self, name: str) -> str:
-        return read_language(name)
+        if (language := read_language(name)).startswith("sql@"):
+            raise DataError(
+                "SQL replies run on the SQLite of the server's Python. Leave the version out."
+            )
+        return language
+
+    def choose_runtime(self, language: str) -> str:
+        return "python" if language == "sql" else language
+
+    @property
+    def reads_files(self) -> bool:
+        return self.replay is not None
 
     def extract_code(
         self,
@@ -127,6 +150,9 @@ class StdinTests(Tests, frozen=True, kw_only=True):
 
     def write_program(self, code: str, language: str, mode: RunMode) -> Files:
         preset = PRESETS[language.partition("@")[0]]
+        if preset.name == "sql":
+            call = f"run_reply(compares_rows={bool(self.sql and self.sql.compares_rows)})"
+            return {sql_runner.REPLY_PATH: code, "main.py": _write_sql_runner(call)}
         if preset.name != "python":
             return {preset.file: code}
         return {"solution.py": code, preset.file: f"{self.write_prelude(code)}{RUN_SOLUTION}\n"}
@@ -144,6 +170,8 @@ class StdinTests(Tests, frozen=True, kw_only=True):
         }
         if output_file := self.comparison.get("file"):
             fields["outputs"] = [output_file]
+        if mode.files and self.comparison.get("type") == "program":
+            fields["checker_files"] = {path: file.content for path, file in mode.files.all.items()}
         return fields
 
     def count_cases(self) -> int:
@@ -174,8 +202,21 @@ class StdinTests(Tests, frozen=True, kw_only=True):
     def list_empty_programs(self) -> list[str]:
         return [] if self.replay else [""]  # a checker's trials include an empty output
 
-    def write_constant_program(self) -> str:
-        return self._write_printer(self.shortest_output)
+    def write_constant_program(self) -> str | None:
+        # With a database, one test is usual, and a query can know its answer only from that.
+        return (
+            None
+            if self.sql and self.sql.has_database
+            else self._write_printer(self.shortest_output)
+        )
+
+    def write_setup_check(self) -> Mapping[str, Content] | None:
+        if self.sql is None:
+            return None
+        return {
+            "main.py": _write_sql_runner("check_inputs()"),
+            sql_runner.INPUTS_PATH: self.sql.inputs,
+        }
 
     @property
     def leniency(self) -> Leniency:
@@ -224,3 +265,7 @@ class StdinTests(Tests, frozen=True, kw_only=True):
     def _write_replay(self, alteration: str) -> str:
         call = f"main({alteration!r}, {self.comparison.get('file', '')!r})"
         return f"{read_guest_file('replay.py')}\n{call}"
+
+
+def _write_sql_runner(call: str) -> str:
+    return f"{read_guest_file('sql_runner.py')}\n{call}\n"

@@ -10,9 +10,9 @@ import builtins
 import sys
 from importlib.machinery import ModuleSpec
 
-from .connection import ANY_NAME, intern_text
+from .connection import ANY_NAME, intern_text, is_program_error
 from .handles import is_called_by_framework, set_label
-from .script import USUAL_IMPORTS, list_mentioned_names
+from .script import USUAL_IMPORTS, describe_error, list_mentioned_names
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -86,13 +86,31 @@ class ProgramImporter:
         self.mentioned_names: set[str] = set()
         """The names in the code that has imported the program."""
         self.exports: dict[str, Exports] = {}
+        self._has_requested = False
+        self.load_error = ""
+        """A sentence about the exception of the first import, before which the program has got no data."""
+        self.missing_entry_point = ""
+        """An entry point that the program's only module has lacked after that import."""
 
     def load(self, module: str, *, is_script: bool = False) -> Exports:
         """Import a module in the program's sandbox. Raises what ``ProgramConnection.request`` raises."""
         if module not in self.exports:
             is_only = list(self._modules) == [module]
             options = is_only, is_script, self._connection.write_back
-            reply, *names = self._connection.request("import", module, self._entry_points, *options)
+            is_first, self._has_requested = not self._has_requested, True
+            try:
+                reply, *names = self._connection.request(
+                    "import", module, self._entry_points, *options
+                )
+            except BaseException as error:
+                if is_first and is_program_error(error):
+                    self.load_error = f"Importing the program raised {describe_error(error)}."
+                raise
+            if is_first and is_only:
+                self.missing_entry_point = next(
+                    (n for n in self._entry_points if n not in reply), ""
+                )
+
             self.exports[module] = Exports(module, *names)
             self.exports[module].replies = dict.fromkeys(self._entry_points, reply)
         return self.exports[module]

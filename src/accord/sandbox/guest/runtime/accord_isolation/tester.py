@@ -20,6 +20,7 @@ from .endings import is_exit_at, is_skip_at, is_successful_exit
 from .loader import Loader, WorkDir, flush_streams, print_traceback, read_file
 from .names import ProgramImporter, describe_undeclared_name
 from .script import OUTPUT_PATH, TEST_FILE_NAME, USUAL_IMPORTS, Script, describe_error
+from .suite import SuiteFailure
 from .values import Unsupported
 from .watch import watch_skips, watch_test
 
@@ -149,6 +150,8 @@ class IsolatedRun:
         report = _build_report(
             self._options, script, error, is_from_program=is_program_error(error)
         )
+        if error and report["status"] == "failed":
+            report.update(self._classify_failure(error))
         if self._options.mode == "strict" and connection.failure and connection.refused_name:
             report["message"] += f" Or add {connection.refused_name} to the test's interface."
         report["has_withheld_changes"] = connection.has_withheld_changes
@@ -159,6 +162,21 @@ class IsolatedRun:
             report["interface"] = sorted(connection.used_interface)
             report["entry_points"] = sorted({name for module in modules for name in module.replies})
         return report
+
+    def _classify_failure(self, error: BaseException) -> Report:
+        """Return the fields of a report that tell a program that did not load, or a test without its file."""
+        if self._importer.load_error:
+            return {"status": "load_failed", "message": self._importer.load_error}
+
+        cause = error.__cause__ if isinstance(error, SuiteFailure) else error
+        if is_program_error(cause):
+            return {}
+        if isinstance(cause, FileNotFoundError):
+            return {"status": "missing_file"}
+        name = self._importer.missing_entry_point
+        if name and isinstance(cause, (AttributeError, ImportError, NameError)):
+            return {"status": "load_failed", "message": f"The program does not define {name}."}
+        return {}
 
     def _prepare(self, script: Script) -> None:
         """Give the test its helper code and, if it uses them without an import, its entry points."""

@@ -163,7 +163,8 @@ def _install_hooks() -> None:
 
     def on_event(event: str, args: tuple[Any, ...]) -> None:
         if event in _REASONS_BY_EVENT:
-            if event != "open" or _is_writing(*args):
+            is_reading = event == "open" and not _is_writing(*args)
+            if not (is_reading or (event == "sqlite3.connect" and _is_own_database(args[0]))):
                 note(_REASONS_BY_EVENT[event])
         elif event == "exec" and getattr(args[0], "co_filename", "") != _REFERENCE_FILE_NAME:
             caller = sys._getframe(1)
@@ -203,6 +204,14 @@ def _install_hooks() -> None:
 def _is_writing(path: object, _mode: object, flags: int) -> bool:
     is_ignored = type(path) is int or str(path).startswith((".accord", os.devnull))
     return bool(flags & (os.O_WRONLY | os.O_RDWR)) and not is_ignored
+
+
+def _is_own_database(path: Any) -> bool:
+    """Return whether a path or URI names a file that the test has. A new database may be for the program."""
+    name = os.fsdecode(path)
+    return os.path.isfile(
+        name[len("file:") :].partition("?")[0] if name.startswith("file:") else name
+    )
 
 
 def watch_skips(
