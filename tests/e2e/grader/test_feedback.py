@@ -86,3 +86,75 @@ def test_the_guides_loop_prints_what_it_shows(server, monkeypatch, capsys):
     exec(code, {})  # noqa: S102 - our own guide
 
     assert capsys.readouterr().out == output
+
+
+@pytest.mark.parametrize("partial_credit", [False, True])
+@pytest.mark.parametrize(
+    "row",
+    [
+        {"tests": [f"assert f({SECRET}) == 1974", "assert f(1) == 2"]},
+        {"tests": f"from solution import f\ndef test_f(): assert f({SECRET}) == 1974"},
+        {"fn_name": "f", "inputs": [[987], [1]], "outputs": [1974, 2]},
+    ],
+    ids=["assertions", "test function", "calls"],
+)
+def test_an_error_at_the_first_import_is_shown(server, row, partial_credit):
+    misnamed, unloadable, late = grade(
+        Grader(server.url, partial_credit=partial_credit),
+        row,
+        "def g(n): return 2 * n",
+        "def f(n): return 2 * n\nraise KeyError('early')",
+        "def f(n): raise NameError(n)",
+    )
+
+    assert misnamed.feedback == "The program does not define f."
+    assert unloadable.feedback == "Importing the program raised KeyError: 'early'."
+    assert late.feedback == "A hidden test fails: runtime error."
+
+
+def test_an_import_after_a_call_is_not_shown(server):
+    test = f"import solution\nsolution.f({SECRET})\nimport solution.part\nassert solution.f(1) == 2"
+    reply = (
+        "import sys\nclass Finder:\n def find_spec(*_): raise ImportError(seen)\n__path__ = []\n"
+        "def f(n):\n global seen\n seen = n\n sys.meta_path.insert(0, Finder())"
+    )
+    reward = Grader(server.url).grade({"tests": test}, reply)
+    assert (SECRET in reward.reason, SECRET in reward.feedback) == (True, False)
+
+
+@pytest.mark.parametrize("partial_credit", [False, True])
+@pytest.mark.parametrize(
+    "private", [[f"assert f({SECRET}) == 1974"], f"assert f({SECRET}) == 1974\nassert f(0) == 0"]
+)
+def test_only_public_assertions_are_shown(server, private, partial_credit):
+    row = {"public_tests": ["assert f(10000) == 20000"], "private_tests": private}
+    right, public, hidden = grade(
+        Grader(server.url, partial_credit=partial_credit),
+        row,
+        "def f(n): return 2 * n",
+        "def f(n): return n",
+        "def f(n): return 20000",
+    )
+
+    assert right.value == 1
+    assert (
+        public.feedback
+        == "A public test fails: wrong answer.\n\nf(10000) returned 10000, expected 20000."
+    )
+    assert hidden.feedback == "A hidden test fails: wrong answer."
+
+
+def test_a_public_test_shows_where_long_outputs_differ_or_what_its_checker_says(server):
+    long = {"input": "", "output": " ".join(map(str, range(900)))}
+    row = {"public_tests": [long], "private_tests": [long | {"input": SECRET}]}
+    reply = "print(*('oops' if n == 800 else n for n in range(900)))"
+    checker = (
+        "import sys\nif open(sys.argv[2]).read().split() != open(sys.argv[3]).read().split():\n"
+        " print('Count on.'); sys.exit(1)"
+    )
+
+    grader = Grader(server.url)
+    assert re.search(r"First difference:\n.*800.*oops", grader.grade(row, reply).feedback)
+    assert grader.grade(row | {"checker": checker}, reply).feedback.endswith(
+        "The checker says:\nCount on."
+    )

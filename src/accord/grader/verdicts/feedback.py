@@ -71,7 +71,7 @@ def write_feedback(run: Run) -> str:
     if outcome.isolation.unsupported:  # the server does not say whether the test was a public one
         return _UNSUPPORTED_MESSAGE
     if outcome.has_load_error and run.cases and run.cases[0].score < 1:  # no test has run before
-        return f"The program cannot be tested: {shorten(outcome.reason)}"
+        return shorten(outcome.reason)
     if run.public_failure:
         tests = run.program.problem.tests
         has_checker = bool(tests.leniency and tests.leniency.has_checker)
