@@ -263,7 +263,8 @@ def test_a_command_compiles_the_reply(server):
     row = {
         "reply_file": "add.c",
         "files": {
-            "main.c": 'int add(int, int), puts(const char *);\nint main() { puts(add(1, 2) == 3 ? "ok" : "no"); }'
+            "main.c": "int add(int, int), puts(const char *);\n"
+            'int main() { puts(add(1, 2) == 3 ? "ok" : "no"); }'
         },
         "test_command": "gcc add.c main.c && ./a.out",
         "success_text": "ok\n",

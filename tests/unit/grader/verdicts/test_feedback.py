@@ -130,3 +130,25 @@ def test_the_feedback_is_bounded():
         replace(uncompiled, compiler_output=long),
     ):
         assert len(write_feedback(run)) <= 5000
+
+
+def test_a_syntax_error_has_the_line_in_the_reply_and_not_in_the_prompt():
+    row = {
+        "tests": "assert f() == 1",
+        "prompt": "import math\n\n\ndef f():\n",
+        "setup": "import os",
+    }
+    feedback = write_feedback(summarize(row, "runtime_error", "    if math:\n    return 1\n"))
+    assert (
+        "IndentationError in line 2: expected an indented block after 'if' statement on line 1"
+        in feedback
+    )
+
+
+@pytest.mark.parametrize(
+    ("passed", "expected"), [(0, "Oops."), (1, "A hidden test fails: runtime error.")]
+)
+def test_an_import_error_is_shown_only_before_any_test_has_run(passed, expected):
+    row = {"tests": [{"test": "assert f(1)"}, {"test": "assert f(2)"}]}
+    run = summarize(row, "runtime_error", score=passed, feedback="Oops.", feedback_check="load")
+    assert write_feedback(run) == expected
