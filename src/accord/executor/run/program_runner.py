@@ -383,13 +383,22 @@ class ProgramRunner:
         secrets = secrets_of(step, self._spec.compile)
         return step_result(result, secrets), verdict_of(result, Verdict.COMPILE_ERROR)
 
+    def _builds_in(self, step: Step) -> bool:
+        """Return whether an execute step's script may be what compiles, with a library that is essential."""
+        preset = PRESETS.get(self._spec.language or "")
+        if not (preset and preset.library and preset.library.wait_for_build):
+            return False
+        has_compiled = self._spec.compile and self._library_wrapper(self._spec.compile)
+        return isinstance(step.command, str) and not has_compiled
+
     def _library_wrapper(self, step: Step) -> tuple[str, ...]:
         """Return the command that makes the compiler use a precompiled library; empty if there is none."""
         preset = PRESETS.get(self._spec.language or "")
         if preset is None or preset.library is None or self._spec.image:
             return ()
         version = str(self._context.toolchains.describe(self._spec))
-        command = step.command if isinstance(step.command, str) else (*step.command, *step.args)
+        words = (step.command,) if isinstance(step.command, str) else step.command
+        command = (*words, *step.args)
         path = self._context.libraries.get_or_build(
             preset, command, self._toolchain, version, self._run.control.stop
         )
@@ -444,7 +453,8 @@ class ProgramRunner:
         return step_result(result, secrets), verdict_of(result, Verdict.RUNTIME_ERROR)
 
     def _build_execute_command(self, step: Step, *, record_exceptions: bool) -> Command:
-        command = self.build_command(step, None, record_exceptions=record_exceptions)
+        wrapper = self._library_wrapper(step) if self._builds_in(step) else ()
+        command = self.build_command(step, None, wrapper, record_exceptions=record_exceptions)
         return replace(command, processors=self._run.cpu_count, is_last=not self._spec.outputs)
 
     def _run_step(
