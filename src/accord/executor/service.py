@@ -388,6 +388,7 @@ class ExecutorService:
             calls=calls,
             libraries=LibraryCache(self._data / "libraries", provider, clock),
             environments=environments,
+            toolchains=self._toolchains,
             containers=containers,
         )
 

@@ -5,12 +5,13 @@ A language is advertised only if its probe succeeds in a sandbox, where its task
 
 from __future__ import annotations
 
+import copy
 import os
 import re
 import shutil
 import sys
 import threading
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -139,6 +140,7 @@ class Toolchains:
         self._home = home
         self._presets = presets
         self._versions: dict[str, str] = {}
+        self._fetch_versions: Callable[[], Mapping[str, str]] | None = None
         self._installed: dict[str, _InstalledToolchain] = {}
         """The installed toolchains that runs have used, by ``LANGUAGE@DIGEST``."""
         self._probe_failures: dict[str, str] = {}
@@ -162,6 +164,12 @@ class Toolchains:
     def versions(self) -> Mapping[str, str]:
         """The languages that were found, with their versions; empty before ``probe``."""
         return self._versions
+
+    def follow(self, fetch_versions: Callable[[], Mapping[str, str]]) -> Toolchains:
+        """Return a worker's copy. It asks the executor, which alone probes, if it lacks a task's version."""
+        follower = copy.copy(self)
+        follower._fetch_versions = fetch_versions
+        return follower
 
     def attach(self, toolchain: Toolchain, unpacked: ImageRoot) -> SandboxSetup:
         """Record where an installed toolchain has been unpacked. Call this before ``for_task``."""
@@ -205,7 +213,13 @@ class Toolchains:
         """Return the key of the task's toolchain in ``_installed`` or ``versions``, if this host has it."""
         if spec.toolchain and spec.toolchain.is_installed:
             return _installed_name(spec.toolchain)
-        return toolchain_for(self._versions, spec.language or "", required_host_version(spec))
+
+        wanted = spec.language or "", required_host_version(spec)
+        name = toolchain_for(self._versions, *wanted)
+        if name is None and self._fetch_versions and spec.language and not spec.has_own_toolchain:
+            self._versions = dict(self._fetch_versions())  # it may have been installed or upgraded
+            name = toolchain_for(self._versions, *wanted)
+        return name
 
     def for_language(self, name: str | None) -> SandboxSetup:
         if name in self._installed:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from multiprocessing import reduction
 from multiprocessing.connection import Connection
@@ -29,6 +29,7 @@ from accord.executor.cache.inputs import BlobSource, InputFetcher, LiveInputFeed
 from accord.executor.cache.precompiled import LibraryCache, LibraryRequest
 from accord.executor.cache.shares import Claim
 from accord.executor.cache.unpacked import UnpackedEnvironment
+from accord.executor.toolchains import Toolchains
 from accord.executor.workers.messages import SharedCallReply, SharedCallRequest
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot
@@ -53,6 +54,7 @@ class SharedParts(msgspec.Struct, frozen=True):
     calls: CallGroup
     libraries: LibraryCache
     environments: EnvironmentCache
+    toolchains: Toolchains
     containers: Containers | None = None
 
 
@@ -145,6 +147,9 @@ class SharedCalls:
         stack, call = self._led_calls.pop(name)
         call.has_result = has_result
         stack.close()
+
+    def list_host_versions(self) -> Mapping[str, str]:
+        return self._parts.toolchains.versions
 
     def request_library(self, request: LibraryRequest) -> None:
         self._parts.libraries.request_build(request, self._stop)
@@ -265,6 +270,11 @@ class ExecutorLink:
         finally:
             if is_first:
                 self._call("leave", name, call.has_result)
+
+    def list_host_versions(self) -> Mapping[str, str]:
+        """Return the executor's current ``Toolchains.versions``."""
+        versions: Mapping[str, str] = self._call("list_host_versions")
+        return versions
 
     def request_library(self, request: LibraryRequest, stop: threading.Event) -> None:  # noqa: ARG002 - see the class
         self._call("request_library", request)

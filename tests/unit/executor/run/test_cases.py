@@ -61,6 +61,7 @@ class Slots:
             calls=bench.calls,
             libraries=bench.tools.libraries,
             environments=bench.environments,
+            toolchains=bench.tools.toolchains,
         )
         self.gate = gate = ExposureGate(bench.clock)
         parts = SlotParts(self.jobs, self.launcher, shared, bench.spool, gate, lambda: None)

@@ -202,7 +202,7 @@ def test_a_changed_compiler_compiles_again(bench, compiler):
     assert not is_cached()
 
 
-def test_a_running_executor_reports_an_upgraded_language(cluster, tmp_path, monkeypatch):
+def test_a_running_executor_reports_and_uses_an_upgraded_language(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(service, "SETTLE_SECONDS", 0.01)
     (tmp_path / "toolchain").mkdir()
     provider = ScriptedSandboxProvider({"gcc": ScriptedProgram(stdout=b"gcc 12")})
@@ -215,3 +215,6 @@ def test_a_running_executor_reports_an_upgraded_language(cluster, tmp_path, monk
         return [executor.info.languages for executor in cluster.store.executors()]
 
     poll_until(lambda: languages() == [{"c": "gcc 13"}])
+    spec = make_spec(language="c", execute=make_step(command=("gcc",)))
+    (replica,) = cluster.done(cluster.add(spec=spec)).replicas
+    assert replica.result.toolchain.version == "gcc 13"
