@@ -185,6 +185,10 @@ class ProgramRunner:
             )
         self._run.control.attach(self._sandbox)
 
+        # Without namespaces, each slot's files have another path, and a snapshot may be from another slot.
+        if snapshot and self._read_only and not self._read_only.mount.target:
+            self.link_files(spec.read_only_files)
+
     def _acquire_toolchain(self) -> SandboxSetup:
         """Return the toolchain's mounts and variables.
 
