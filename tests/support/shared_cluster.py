@@ -18,6 +18,7 @@ from accord.core.model.spec import Requirements
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import Resources, Turn, free_resources
 from accord.judicator.scheduler.evaluator import Evaluator, PendingWork
+from accord.judicator.scheduler.lanes import SINGLE_TASKS
 from accord.judicator.scheduler.queues import QueueHeads
 from tests.support.builders import NOW, make_spec, make_task
 from tests.support.clock import FakeClock, FakeIds
@@ -136,7 +137,11 @@ class Cluster:
         return [Turn((first.key,), 1, first.size)]
 
     def _begin(self, executor: Executor, turn: Turn, now: float) -> int:
-        heads = [(id_, key) for key in turn.queues for id_ in self._queues.ids(key)[: turn.number]]
+        heads = [
+            (id_, key)
+            for key in turn.queues
+            for id_ in self._queues.ids(key, SINGLE_TASKS)[: turn.number]
+        ]
         oldest = sorted(heads)[: turn.number]
         for task_id, key in oldest:
             self._queues.remove(key, task_id)

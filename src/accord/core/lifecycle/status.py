@@ -634,7 +634,9 @@ def _indexed_points(task: Task, summary: TaskSummary) -> float | None:
 def ready_queue_of(task: Task) -> str | None:
     """Return the queue key of the comparison run or replica that can be sent now, or None."""
     needs = next_sendable_class(task)
-    return queue_key(needs, task.user, _boosted_priority(task)) if needs else None
+    if not needs:
+        return None
+    return queue_key(needs, task.user, _boosted_priority(task), in_batches=task.batch is not None)
 
 
 def _boosted_priority(task: Task) -> int:

@@ -141,6 +141,15 @@ def batch_task_id(batch: BatchId, index: int, attempt: int = 0) -> TaskId:
     )
 
 
+def batch_prefix(task: TaskId) -> str:
+    """Return the start of a task's id that all tasks of its batch share.
+
+    >>> batch_prefix(TaskId("01ARZ3NDEKTSV4RRFFQ00000M0"))
+    '01ARZ3NDEKTSV4RRFFQ'
+    """
+    return task[:_BATCH_PREFIX_CHARS]
+
+
 def reduce_task_id(batch: BatchId, attempt: int) -> TaskId:
     """Return the id of a batch's reduce task; ``attempt`` counts from 0."""
     return batch_task_id(batch, MAX_BATCH_INDEXES - 1, attempt)

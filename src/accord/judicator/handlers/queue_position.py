@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from accord.core.lifecycle.status import ready_queue_of
-from accord.core.model.ids import UserName
+from accord.core.model.ids import TaskId, UserName, batch_prefix
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import Queue, accepts_work, satisfies
@@ -43,20 +43,23 @@ def estimate_position(
         e for e in executors if accepts_work(e) and satisfies(e, own_queue.needs, min_isolation)
     ]
 
-    ahead_by_user: dict[UserName, int] = {own_queue.user: store.count_queued(key, task.id)}
+    ahead_by_user: dict[UserName, int] = {}
+    own_keys = []
     higher_priority_count = 0
     for other_key in store.queues():
         queue = Queue.parse(other_key)
-        if other_key == key or queue.priority < own_queue.priority:
+        if queue.priority < own_queue.priority:
             continue
-        if not any(satisfies(e, queue.needs, min_isolation) for e in capable):
+        if other_key != key and not any(satisfies(e, queue.needs, min_isolation) for e in capable):
             continue
         if queue.priority > own_queue.priority:
             higher_priority_count += store.count_queued(other_key)
+        elif queue.user == own_queue.user:
+            own_keys.append(other_key)
         else:
-            before_task = task.id if queue.user == own_queue.user else None
-            ahead_count = store.count_queued(other_key, before_task)
+            ahead_count = store.count_queued(other_key)
             ahead_by_user[queue.user] = ahead_by_user.get(queue.user, 0) + ahead_count
+    ahead_by_user[own_queue.user] = _count_own_tasks_ahead(task, own_keys, store)
 
     # Users of one priority take turns by weight, so only part of another user's tasks may go first.
     weights = {
@@ -76,3 +79,21 @@ def estimate_position(
         share=weights[own_queue.user] / sum(weights.values()),
         competing_users=len(weights) - 1,
     )
+
+
+def _count_own_tasks_ahead(task: Task, keys: Sequence[str], store: QueueStore) -> int:
+    """Estimate how many tasks of its user's queues precede a task.
+
+    These are the older ones of its lane, and as many of other lanes, which take turns with it.
+    """
+    in_lane = elsewhere = 0
+    for key in keys:
+        if Queue.parse(key).in_batches != (task.batch is not None):
+            elsewhere += store.count_queued(key)
+        elif task.batch is None:
+            in_lane += store.count_queued(key, task.id)
+        else:
+            in_older_batches = store.count_queued(key, TaskId(batch_prefix(task.id)))
+            in_lane += store.count_queued(key, task.id) - in_older_batches
+            elsewhere += in_older_batches
+    return in_lane + min(elsewhere, in_lane)

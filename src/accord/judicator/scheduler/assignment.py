@@ -1,8 +1,8 @@
 """Choose the pending replicas for an executor, and assign them.
 
-The evaluator decides which users' queues are served next. Among the first tasks of those queues, the
-ones whose blobs the executor has cached are preferred. An executor's reliability limits how many tasks of
-each class it gets; at that limit the claim looks further down the queue.
+The evaluator decides which users' queues are served next. Their lanes take turns. Among the first tasks of
+a lane, the ones whose blobs the executor has cached are preferred. An executor's reliability limits how many
+tasks of each class it gets; at that limit the claim looks further down the queue.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import functools
 import heapq
 import itertools
+import math
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from importlib import resources
@@ -46,6 +47,7 @@ from accord.core.scheduling.matching import (
 )
 from accord.core.scheduling.reputation import Reliability, TrustPolicy, skips_spot_check, task_class
 from accord.judicator.scheduler.evaluator import Evaluator
+from accord.judicator.scheduler.lanes import Lane, lane_of
 from accord.judicator.scheduler.loads import Loading
 from accord.judicator.scheduler.reputation import ReputationBook
 from accord.judicator.scheduler.sessions import OpenReport, Session
@@ -62,13 +64,15 @@ MAX_CLAIM_ROUNDS = 5
 """How often one claim plans again after queues ran empty or tasks were declined."""
 READ_AHEAD_TASKS = 32
 """The number of queued tasks that are loaded at once."""
+_MAX_READ_AHEAD_OF_ALL_LANES = 1_024
+"""Each of many lanes reads less ahead, or their tasks would leave the cache before their turn."""
 LOCALITY_WINDOW_TASKS = 16
 """The number of extra candidates that are searched for tasks whose inputs the executor has cached."""
 MAX_LOCALITY_SKIPS = 8
 """How often in a row the head of a queue may be skipped in favor of cached inputs."""
 _MAX_TRACKED_BLOBS_PER_EXECUTOR = 256
 _MAX_TRACKED_EXECUTORS = 5_000
-"""The most executors, and the most queues, that are tracked to prefer tasks with cached inputs."""
+"""The most executors, and the most lanes, that are tracked to prefer tasks with cached inputs."""
 
 
 class ReplicaClaimer:
@@ -183,7 +187,7 @@ class ReplicaClaimer:
                     over_quota[Queue.parse(key).class_key, user] += 1
                     attempt.restricted_users.add(user)
                 elif not self._should_decline(attempt, task, key) and self._assign(
-                    attempt, task, turn.size
+                    attempt, task, key, turn.size
                 ):
                     remaining -= 1
                     continue
@@ -202,35 +206,77 @@ class ReplicaClaimer:
     ) -> Loading[list[tuple[Task, str]]]:
         """Return up to ``count`` tasks to try next, each with its queue. Empty if there are no more."""
         self._tasks.trim()
-        count = min(count, READ_AHEAD_TASKS)
         try:
-            queued = yield from self._load_oldest(attempt, turn.queues, count)
-            tasks = [task for task, _ in queued.values()]
-            name = attempt.executor.name
-            if len(tasks) == count and self._locality.should_look_further(name, tasks):
-                window = count + LOCALITY_WINDOW_TASKS
-                queued = yield from self._load_oldest(attempt, turn.queues, window)
-                tasks = [task for task, _ in queued.values()]
-                tasks = self._locality.choose(name, turn.queues[0], tasks, count)
+            yield from self._load_lanes(turn)
+            candidates = yield from self._load_next_lane(attempt, turn, count)
+            # Lanes that have turned out to be empty make room for those in the store.
+            while not candidates and (yield from self._load_lanes(turn)):
+                candidates = yield from self._load_next_lane(attempt, turn, count)
         except Corrupt:  # a damaged document must not stop the other queues
-            tasks = []
-        if not tasks:
+            candidates = []
+        if not candidates:
             attempt.exhausted_queues.update(turn.queues)
+        return candidates
+
+    def _load_lanes(self, turn: Turn) -> Loading[bool]:
+        """Return whether any of the turn's queues had to look for lanes in the store."""
+        has_looked = False
+        for key in turn.queues:
+            has_looked |= yield from self._tasks.load_lanes(key)
+        return has_looked
+
+    def _load_next_lane(
+        self, attempt: ClaimAttempt, turn: Turn, count: int
+    ) -> Loading[list[tuple[Task, str]]]:
+        """Return the tasks of the least served lane that has any, as many as its turn allows."""
+        queues = self._tasks.queues
+        listed = dict.fromkeys(itertools.chain(*map(queues.list_lanes, turn.queues)))
+        if not listed:
+            return []
+
+        user_lanes = queues.lanes.of_user(Queue.parse(turn.queues[0]).user)
+        read_ahead = min(READ_AHEAD_TASKS, math.ceil(_MAX_READ_AHEAD_OF_ALL_LANES / len(listed)))
+        lanes = (
+            lane
+            for lane in user_lanes.sort(listed)
+            if (turn.queues, lane) not in attempt.exhausted_lanes
+        )
+        for lane, rival in itertools.pairwise(itertools.chain(lanes, [None])):
+            assert lane is not None  # only the last rival is
+            allowed = min(count, READ_AHEAD_TASKS)
+            if rival is not None:
+                allowed = min(allowed, user_lanes.count_turn(lane, rival, turn.size.slots))
+            keys = [key for key in turn.queues if lane in queues.list_lanes(key)]
+            if candidates := (yield from self._load_lane(attempt, keys, lane, allowed, read_ahead)):
+                return candidates
+            attempt.exhausted_lanes.add((turn.queues, lane))
+        return []
+
+    def _load_lane(
+        self, attempt: ClaimAttempt, keys: Sequence[str], lane: Lane, count: int, read_ahead: int
+    ) -> Loading[list[tuple[Task, str]]]:
+        """Return up to ``count`` of a lane's first tasks, preferring those with cached inputs."""
+        queued = yield from self._load_oldest(attempt, keys, lane, count, read_ahead)
+        tasks = [task for task, _ in queued.values()]
+        name = attempt.executor.name
+        if len(tasks) == count and self._locality.should_look_further(name, tasks):
+            window = count + LOCALITY_WINDOW_TASKS
+            queued = yield from self._load_oldest(attempt, keys, lane, window, read_ahead)
+            tasks = [task for task, _ in queued.values()]
+            tasks = self._locality.choose(name, (keys[0], lane), tasks, count)
         return [queued[task.id] for task in tasks]
 
     def _load_oldest(
-        self, attempt: ClaimAttempt, keys: Sequence[str], count: int
+        self, attempt: ClaimAttempt, keys: Sequence[str], lane: Lane, count: int, read_ahead: int
     ) -> Loading[dict[TaskId, tuple[Task, str]]]:
-        """Return the oldest tasks of these queues that the executor has not declined."""
+        """Return a lane's oldest tasks in these queues that the executor has not declined."""
         queues = self._tasks.queues
         heads = []
         for key in keys:
-            yield from self._tasks.load_queue(key, count + len(attempt.declined_tasks))
-            ids = (id_ for id_ in queues.ids(key) if id_ not in attempt.declined_tasks)
-            heads.append(
-                [(id_, key) for id_ in itertools.islice(ids, max(count, READ_AHEAD_TASKS))]
-            )
-        upcoming = list(itertools.islice(heapq.merge(*heads), max(count, READ_AHEAD_TASKS)))
+            yield from self._tasks.load_head(key, lane, count + len(attempt.declined_tasks))
+            ids = (id_ for id_ in queues.ids(key, lane) if id_ not in attempt.declined_tasks)
+            heads.append([(id_, key) for id_ in itertools.islice(ids, max(count, read_ahead))])
+        upcoming = list(itertools.islice(heapq.merge(*heads), max(count, read_ahead)))
         if any(self._tasks.peek(id_) is None for id_, _ in upcoming[:count]):
             yield from self._tasks.load([id_ for id_, _ in upcoming])
         queued = {}
@@ -267,7 +313,7 @@ class ReplicaClaimer:
             return should_avoid_for_comparison(task, info.name, others, attempt.now)
         return should_avoid(task, info.name, others, attempt.now, info.owner)
 
-    def _assign(self, attempt: ClaimAttempt, task: Task, size: Resources) -> bool:
+    def _assign(self, attempt: ClaimAttempt, task: Task, key: str, size: Resources) -> bool:
         """Assign the task's next run. Return False if the state machine refuses."""
         quota = attempt.quotas.for_task(task)
         event = self._claim_event(attempt, task)
@@ -283,6 +329,9 @@ class ReplicaClaimer:
         attempt.report.add(assignment, size, count_assignment_bytes(assignment))
         attempt.session.unconfirmed[task.id, number] = None
         self.evaluator.shares.record_started((task.id, number), task.user, size.slots, attempt.now)
+        lane = lane_of(Queue.parse(key), task.id)
+        lanes = self._tasks.queues.lanes
+        lanes.record_started((task.id, number), task.user, lane, size.slots, attempt.now)
         self._locality.record_sent(attempt.executor.name, task)
         return True
 
@@ -332,6 +381,8 @@ class ClaimAttempt:
         self.now = now
 
         self.exhausted_queues: set[str] = set()
+        self.exhausted_lanes: set[tuple[tuple[str, ...], Lane]] = set()
+        """The lanes that have no more tasks for this executor in the queues of a turn."""
         self.declined_tasks: set[TaskId] = set()
         self.alternatives: dict[str, list[ExecutorName]] = {}
         """The other executors that can serve each queue."""
@@ -499,7 +550,7 @@ class LocalityTracker:
         self._cached_blobs: LRUCache[ExecutorName, LRUCache[Digest, None]] = LRUCache(
             _MAX_TRACKED_EXECUTORS
         )
-        self._head_skip_counts: LRUCache[str, int] = LRUCache(_MAX_TRACKED_EXECUTORS)
+        self._head_skip_counts: LRUCache[tuple[str, Lane], int] = LRUCache(_MAX_TRACKED_EXECUTORS)
 
     def record_sent(self, executor: ExecutorName, task: Task) -> None:
         """Record that the executor will fetch the task's inputs."""
@@ -519,19 +570,19 @@ class LocalityTracker:
         return cached is not None and not needed <= cached.keys()
 
     def choose(
-        self, executor: ExecutorName, queue_key: str, tasks: Sequence[Task], count: int
+        self, executor: ExecutorName, lane_key: tuple[str, Lane], tasks: Sequence[Task], count: int
     ) -> list[Task]:
-        """Return the ``count`` tasks with the least to fetch, unless the queue's head was skipped too
+        """Return the ``count`` tasks with the least to fetch, unless the lane's head was skipped too
         often.
         """
         cached: Collection[Digest] = frozenset(self._cached_blobs.get(executor, ()))
         chosen = pick_by_locality(tasks, count, cached)
         if not tasks or tasks[0] in chosen:
-            self._head_skip_counts.pop(queue_key, None)
+            self._head_skip_counts.pop(lane_key, None)
             return chosen
-        skip_count = self._head_skip_counts.get(queue_key, 0)
+        skip_count = self._head_skip_counts.get(lane_key, 0)
         if skip_count >= MAX_LOCALITY_SKIPS:
-            del self._head_skip_counts[queue_key]
+            del self._head_skip_counts[lane_key]
             return list(tasks[:count])
-        self._head_skip_counts[queue_key] = skip_count + 1
+        self._head_skip_counts[lane_key] = skip_count + 1
         return chosen

@@ -56,6 +56,7 @@ from accord.judicator.scheduler.reconciliation import (
     has_come_back,
     list_runs,
     needs_no_more_results,
+    read_run_seconds,
     runs_on_executor,
     should_cancel_stray,
 )
@@ -425,7 +426,13 @@ class Dispatcher:
             session = self._sessions.get(run.executor)
             if session and run not in runs:
                 key = task.id, run.number
-                self._remove_run(session, key, now, is_handed_back=has_come_back(after, run))
+                self._remove_run(
+                    session,
+                    key,
+                    now,
+                    is_handed_back=has_come_back(after, run),
+                    run_seconds=read_run_seconds(after, run),
+                )
                 session.unconfirmed.pop(key, None)
                 session.strays.add(key)
                 self._check_stray(session, key, after)
@@ -452,11 +459,20 @@ class Dispatcher:
                 session.new_followers[task.id] = None
 
     def _remove_run(
-        self, session: Session, key: ReplicaKey, now: float, *, is_handed_back: bool = False
+        self,
+        session: Session,
+        key: ReplicaKey,
+        now: float,
+        *,
+        is_handed_back: bool = False,
+        run_seconds: float | None = None,
     ) -> None:
         if session.runs.pop(key, None):
             session.transfer_delays.pop(key, None)
             self.run_count -= 1
+            self._tasks.queues.lanes.record_ended(
+                key, now, is_handed_back=is_handed_back, run_seconds=run_seconds
+            )
             # The executor may have served another pool when the run started.
             for claimer in self._claimers.values():
                 claimer.evaluator.shares.record_ended(key, now, is_handed_back=is_handed_back)
@@ -563,7 +579,9 @@ class Dispatcher:
             # Until its head is loaded a queue seems endless, so every executor would reserve for it.
             for key in claimer.evaluator.reserved_queues():
                 with suppress(Corrupt):
-                    yield from self._tasks.load_queue(key, 1)
+                    yield from self._tasks.load_lanes(key)
+                    for lane in [*queues.list_incomplete_lanes(key)]:
+                        yield from self._tasks.load_head(key, lane, 1)
         queues.drop_empty()
         if queues.oldest and not self.conditions.is_disk_full:
             preferred = self._waiting_without_workspaces

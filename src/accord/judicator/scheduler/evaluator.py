@@ -8,7 +8,7 @@ come from a lower priority.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from operator import countOf
 from typing import NamedTuple
 
@@ -244,7 +244,7 @@ class Evaluator:
             planned = plan_fair_turns(offers_by_user, capacity, self._claimant_lookup(now))
         else:
             offers = [
-                CandidateQueue(*match, pending.queue_heads[match.key])
+                self._make_offer(match)
                 for match in pending.eligible.matches
                 if (should_skip is None or not should_skip(match.key, match.queue))
                 and (not is_idle or capacity.can_fit(match.size))
@@ -262,8 +262,7 @@ class Evaluator:
     def _next_offers(
         self, pending: PendingWork, count: int, now: float
     ) -> dict[UserName, list[CandidateQueue]]:
-        """Return the ``count`` oldest queues of each of the ``count`` users who are next."""
-        heads = pending.queue_heads
+        """Return the ``count`` next queues of each of the ``count`` users who are next."""
         queues_by_user = pending.eligible.top_priority_by_user
         next_users = (
             queues_by_user
@@ -273,9 +272,15 @@ class Evaluator:
         offers = {}
         for user in next_users:
             user_queues = queues_by_user[user]
-            oldest = heapq.nsmallest(count, user_queues, key=heads.__getitem__)
-            offers[user] = [CandidateQueue(*user_queues[key], heads[key]) for key in oldest]
+            keys: Iterable[str] = user_queues
+            if len(user_queues) > count:
+                keys = heapq.nsmallest(count, user_queues, key=self._heads.rank)
+            offers[user] = [self._make_offer(user_queues[key]) for key in keys]
         return offers
+
+    def _make_offer(self, match: _MatchedQueue) -> CandidateQueue:
+        lane_usage, oldest_task = self._heads.rank(match.key)
+        return CandidateQueue(*match, oldest_task, lane_usage)
 
     def _plan_from_all_offers(
         self,

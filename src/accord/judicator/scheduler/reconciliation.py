@@ -56,6 +56,15 @@ def has_come_back(task: Task | None, run: Run) -> bool:
     return replica is None or was_handed_back(replica)  # its replacement removes it
 
 
+def read_run_seconds(task: Task | None, run: Run) -> float | None:
+    """Return the time that the result of a run that has just ended reports, or None if it has no result."""
+    replica = task.replica(run.number) if task else None
+    if replica is None or (result := replica.result) is None:
+        return None
+    steps = (result.compile, result.execute)
+    return result.fetch_time + sum(step.wall_time for step in steps if step)
+
+
 def needs_no_more_results(task: Task) -> bool:
     return bool(task.error_mask) or task.canonical is not None or bool(task.cancel_requested_at)
 

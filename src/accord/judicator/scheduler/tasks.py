@@ -20,6 +20,7 @@ from accord.core.model.serialization import encode
 from accord.core.model.task import Task
 from accord.core.scheduling.pools import PoolAssignments
 from accord.core.scheduling.reputation import grant_credit
+from accord.judicator.scheduler.lanes import Lane
 from accord.judicator.scheduler.loads import (
     LoadHeldTasks,
     Loading,
@@ -27,7 +28,7 @@ from accord.judicator.scheduler.loads import (
     LoadTasks,
     LoadTasksByKey,
 )
-from accord.judicator.scheduler.queues import QUEUE_PAGE_SIZE, QueueHeads
+from accord.judicator.scheduler.queues import QueueHeads
 from accord.judicator.scheduler.reconciliation import runs_on_executor
 from accord.ports.assimilator import DEFAULT_ASSIMILATOR
 
@@ -154,21 +155,38 @@ class TaskTable:
         tasks = map(self.peek, dict.fromkeys([*(task.id for task in stored), *self._changed]))
         return [task for task in tasks if task and runs_on_executor(task, executor)]
 
-    def load_queue(self, key: str, length: int) -> Loading[None]:
-        """Extend a queue's head until it has ``length`` ids or is complete."""
-        while len(head := self.queues.ids(key)) < length and not self.queues.is_complete(key):
-            after = head[-1] if head else None
-            # The store still lists the tasks that have left the queue in this turn.
-            limit = QUEUE_PAGE_SIZE + len(self._changed) + len(self._purged)
-            page: list[TaskId] = yield LoadQueuePage(key, after, limit)
-            is_complete = len(page) < limit
-            ids = [id_ for id_ in page if id_ not in self._changed and id_ not in self._purged]
-            ids += [
-                id_
-                for id_, entry in self._changed.items()
-                if entry.queue == key and id_ > (after or "") and (is_complete or id_ <= page[-1])
-            ]
-            self.queues.extend(key, sorted(ids), is_complete=is_complete)
+    def load_lanes(self, key: str) -> Loading[bool]:
+        """Find a queue's batches that wait in the store, if there is room. Return whether it has looked."""
+        if (after := self.queues.find_unlisted(key)) is None:
+            return False
+        while after is not None:
+            ids, is_last = yield from self._load_page(key, after)
+            after = self.queues.list_page(key, ids, is_last=is_last)
+        return True
+
+    def load_head(self, key: str, lane: Lane, length: int) -> Loading[None]:
+        """Extend a lane's head until it has ``length`` ids or is complete."""
+        incomplete = self.queues.list_incomplete_lanes(key)
+        while len(head := self.queues.ids(key, lane)) < length and lane in incomplete:
+            ids, is_last = yield from self._load_page(key, head[-1] if head else lane)
+            own_ids = [id_ for id_ in ids if id_.startswith(lane)]
+            self.queues.extend(key, lane, own_ids, is_complete=is_last or len(own_ids) < len(ids))
+
+    def _load_page(self, key: str, after: str) -> Loading[tuple[list[TaskId], bool]]:
+        """Return the next ids of a queue, and whether they are its last. If not, there is at least one."""
+        size = self.queues.page_size
+        # The store still lists the tasks that have left the queue in this turn.
+        limit = size + len(self._changed) + len(self._purged)
+        page: list[TaskId] = yield LoadQueuePage(key, TaskId(after) or None, limit)
+        is_last = len(page) < limit
+
+        ids = [id_ for id_ in page if id_ not in self._changed and id_ not in self._purged]
+        ids += [
+            id_
+            for id_, entry in self._changed.items()
+            if entry.queue == key and id_ > after and (is_last or id_ <= page[-1])
+        ]
+        return sorted(ids)[:size], is_last and len(ids) <= size
 
     def queue_of(self, task_id: TaskId) -> str | None:
         """Return the queue of a task that is in memory."""

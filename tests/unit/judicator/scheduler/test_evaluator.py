@@ -139,7 +139,12 @@ def test_the_terms_of_a_score_count_in_their_order() -> None:
     user = UserShare(2.0, 7, 1.0)
     offer = make_offer(priority=3, first=5)
     assert score(offer, user) == QueueScore(
-        not_overdue=True, negated_priority=-3, usage=2.0, last_turn=7, oldest_task=make_task_id(5)
+        not_overdue=True,
+        negated_priority=-3,
+        usage=2.0,
+        last_turn=7,
+        lane_usage=0.0,
+        oldest_task=make_task_id(5),
     )
     ranked = [
         score(offer, user, {offer.key}),  # it is its turn, whatever its priority
@@ -148,6 +153,7 @@ def test_the_terms_of_a_score_count_in_their_order() -> None:
         score(make_offer(priority=3, first=9), UserShare(2.0, 6, 1.0)),
         score(make_offer(priority=3, first=4), user),
         score(offer, user),
+        score(make_offer(priority=3, first=1, lane_usage=0.5), user),
     ]
     assert ranked == sorted(ranked)
 

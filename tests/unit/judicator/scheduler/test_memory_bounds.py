@@ -29,7 +29,7 @@ USERS = [UserName(name) for name in ("alice", "bob", "carol")]
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> JudicatorHarness:
     monkeypatch.setattr(tasks, "MAX_CACHE_BYTES", CACHE_BYTES)
-    monkeypatch.setattr(tasks, "QUEUE_PAGE_SIZE", 20)
+    monkeypatch.setattr(queues, "QUEUE_PAGE_SIZE", 20)
     monkeypatch.setattr(queues, "MAX_QUEUED_IDS", QUEUED_IDS)
     monkeypatch.setattr(queues, "MAX_QUEUES_PER_USER", 3)
     return JudicatorHarness(tmp_path)
@@ -45,7 +45,9 @@ def assert_within_bounds(world: JudicatorHarness, added: list[Task]) -> None:
     table = table_of(world)
     cached = filter(None, (table.peek(task.id) for task in added))
     assert sum(map(task_bytes, cached)) <= CACHE_BYTES
-    assert sum(len(table.queues.ids(key)) for key in table.queues.oldest) <= QUEUED_IDS
+    heads = table.queues
+    ids = [heads.ids(key, lane) for key in heads.oldest for lane in heads.list_lanes(key)]
+    assert sum(map(len, ids)) <= QUEUED_IDS
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])
