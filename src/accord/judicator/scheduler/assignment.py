@@ -236,20 +236,17 @@ class ReplicaClaimer:
 
         user_lanes = queues.lanes.of_user(Queue.parse(turn.queues[0]).user)
         read_ahead = min(READ_AHEAD_TASKS, math.ceil(_MAX_READ_AHEAD_OF_ALL_LANES / len(listed)))
-        lanes = (
-            lane
-            for lane in user_lanes.sort(listed)
-            if (turn.queues, lane) not in attempt.exhausted_lanes
-        )
-        for lane, rival in itertools.pairwise(itertools.chain(lanes, [None])):
-            assert lane is not None  # only the last rival is
+        exhausted = attempt.exhausted_lanes.setdefault(turn.queues, set())
+        lanes = user_lanes.sort(itertools.filterfalse(exhausted.__contains__, listed))
+
+        for lane, rival in itertools.zip_longest(lanes, lanes[1:]):
             allowed = min(count, READ_AHEAD_TASKS)
             if rival is not None:
                 allowed = min(allowed, user_lanes.count_turn(lane, rival, turn.size.slots))
             keys = [key for key in turn.queues if lane in queues.list_lanes(key)]
             if candidates := (yield from self._load_lane(attempt, keys, lane, allowed, read_ahead)):
                 return candidates
-            attempt.exhausted_lanes.add((turn.queues, lane))
+            exhausted.add(lane)
         return []
 
     def _load_lane(
@@ -381,8 +378,8 @@ class ClaimAttempt:
         self.now = now
 
         self.exhausted_queues: set[str] = set()
-        self.exhausted_lanes: set[tuple[tuple[str, ...], Lane]] = set()
-        """The lanes that have no more tasks for this executor in the queues of a turn."""
+        self.exhausted_lanes: dict[tuple[str, ...], set[Lane]] = {}
+        """By the queues of a turn, the lanes that have no more tasks for this executor there."""
         self.declined_tasks: set[TaskId] = set()
         self.alternatives: dict[str, list[ExecutorName]] = {}
         """The other executors that can serve each queue."""

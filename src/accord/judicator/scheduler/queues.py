@@ -242,7 +242,7 @@ class QueueHeads:
         return min(QUEUE_PAGE_SIZE, max(_MIN_PAGE_SIZE, share))
 
     def find_unlisted(self, key: str) -> str | None:
-        """Return from where to read a queue for ``list_page``, if there is room once the empty lanes are gone."""
+        """Return from where to read a queue for ``list_page``, if there is room. Drops the empty lanes."""
         state = self._queues[key]
         if state.unlisted_from is None:
             return None

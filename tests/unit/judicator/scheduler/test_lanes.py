@@ -55,7 +55,7 @@ def test_new_work_gets_the_next_slot_beside_a_long_batch(world, is_batch, memory
     add_batch(world, "slow", 20)
     for _ in range(3):
         assert run_one_by_one(world, machine, 2) == ["slow", "slow"]
-        fields = {"requires": Requirements(memory=memory)} if memory else {}
+        fields: dict[str, Any] = {"requires": Requirements(memory=memory)} if memory else {}
         if is_batch:
             add_batch(world, "fast", 1, **fields)
         else:
