@@ -146,7 +146,7 @@ _SHORT_HELP = {
     "map": "--jobs --output-files --wall --memory --tag --halt",
     "batch submit": "--template --param --csv --output-files --reduce --wait",
     "up": "--host --port --tls --slots --join --compat --data --config",
-    "eval": "--k --name --field --wall --environment --output",
+    "eval": "--k --subset --name --field --wall --environment --output",
     "dataset audit": "--output --keep --drop --field --environment --json",
     "problem push": "--name --course --everyone --force",
     "list": "--status --label --batch --user --since --search --limit --json",

@@ -27,6 +27,7 @@ from accord.grader.options import TaskOptions
 from accord.grader.replies.messages import Reply
 from accord.grader.rewards import GraderOptions, Reward, RewardPipeline
 from accord.grader.servers import ServerGroup
+from accord.grader.trials.decisions import DECLARED_FLAWS, Flaw
 from accord.grader.verdicts.runner import (
     DEFAULT_OUTAGE_TIMEOUT_SECONDS,
     DEFAULT_TTL_SECONDS,
@@ -61,6 +62,8 @@ class Grader:
         partial_credit: give the mean of the tests' scores, instead of all or nothing.
         skip_broken: give no reward for a broken problem, instead of raising BrokenProblem.
         allow_unisolated: accept the problems whose tests must run in the reply's process.
+        keep: the flaws to accept that a row's own fields show: ``"missing_tests"`` or ``"interactive"``.
+            Such a row is otherwise a broken problem.
         limits: ``wall`` in seconds and ``memory`` in bytes, in place of the data set's own limits.
             ``total_timeout`` is the seconds for all tests of a reply together, without its time in the
             queue. The tests that have not run by then fail.
@@ -98,6 +101,7 @@ class Grader:
         partial_credit: bool = False,
         skip_broken: bool = False,
         allow_unisolated: bool = False,
+        keep: str | Iterable[str] | None = None,
         limits: Mapping[str, float] | None = None,
         time_factor: float | None = None,
         min_time_limit: float | None = None,
@@ -142,6 +146,7 @@ class Grader:
             partial_credit=partial_credit,
             skip_broken=skip_broken,
             allow_unisolated=allow_unisolated,
+            keep=_read_kept_flaws(keep),
             outage_timeout=outage_timeout,
             ttl=ttl,
         )
@@ -257,6 +262,19 @@ def _refuse_strings(**flags: object) -> None:
     for name, value in flags.items():
         if isinstance(value, str):
             raise TypeError(f"{name} must be True or False, without quotes.")
+
+
+def _read_kept_flaws(keep: str | Iterable[str] | None) -> frozenset[Flaw]:
+    """Raise ValueError for anything but the names of flaws that the grader can accept."""
+    if keep is None:
+        return frozenset()
+
+    names = list(keep) if isinstance(keep, Iterable) and not isinstance(keep, str) else [keep]
+    for name in names:
+        if name not in DECLARED_FLAWS:
+            advice = " Pass allow_unisolated=True instead." if name == Flaw.NOT_ISOLATED else ""
+            raise ValueError(f"keep takes {' or '.join(DECLARED_FLAWS)}, but not {name!r}.{advice}")
+    return frozenset(map(Flaw, names))
 
 
 def _read_task_options(limits: dict[str, float], environment: str | None) -> TaskOptions:

@@ -17,7 +17,8 @@ from accord.grader.errors import BrokenProblem, DataError, MissingField, locate_
 from accord.grader.formats.conversion import RowConverter
 from accord.grader.formats.encodings import to_builtins
 from accord.grader.formats.fields import Document, FieldPaths, Row, select_problem_fields
-from accord.grader.formats.problems import MISSING_TESTS_WARNING, read_id, read_problem
+from accord.grader.formats.interaction import TRANSCRIPTS_MESSAGE
+from accord.grader.formats.problems import read_id, read_problem
 from accord.grader.labels import Call
 from accord.grader.memo import Memo
 from accord.grader.options import ReadOptions, TaskOptions
@@ -33,7 +34,7 @@ from accord.grader.session import Session
 from accord.grader.tasks.builder import ProgramToJudge
 from accord.grader.tasks.kinds.base import Stage
 from accord.grader.tasks.problem import Problem
-from accord.grader.trials.decisions import Decision, Flaw
+from accord.grader.trials.decisions import Decision, Flaw, find_declared_flaws
 from accord.grader.trials.validator import plan_program, shows_flaw
 from accord.grader.verdicts.credit import (
     Credit,
@@ -58,6 +59,10 @@ _POINTS_WARNING = (
     "tests' scores, pass partial_credit=True."
 )
 _UNISOLATED_ADVICE = "To train on it although a reply could cheat, pass allow_unisolated=True."
+_CONSEQUENCES = {
+    Flaw.INTERACTIVE: TRANSCRIPTS_MESSAGE,
+    Flaw.MISSING_TESTS: "So wrong replies can pass.",
+}
 
 RewardStatus = Literal[
     "passed",
@@ -130,6 +135,7 @@ class GraderOptions(msgspec.Struct, frozen=True, kw_only=True):
     partial_credit: bool
     skip_broken: bool
     allow_unisolated: bool
+    keep: frozenset[Flaw]
     outage_timeout: float
     ttl: float
 
@@ -209,8 +215,6 @@ class RewardPipeline:
             if objection := self._find_objection(problem, decision):
                 rewards[index] = self._skip_or_raise(index, objection)
                 continue
-            if problem.missing_tests:
-                self._warn_once(MISSING_TESTS_WARNING)
 
             tags = self._options.read.reasoning_tags
             code = problem.tests.extract_code(all_replies[index], problem.language, tags)
@@ -276,11 +280,19 @@ class RewardPipeline:
 
         try:
             key = converter.compute_key(select_problem_fields(document, row.paths, reply_name))
-            return self._problems.get(f"{key} {reply_name}", read) if key else read()
+            problem = self._problems.get(f"{key} {reply_name}", read) if key else read()
         except MissingField:  # skipping would hide a wrong option, which affects all rows
             raise
         except DataError as error:
             return f"{_name_problem(read_id(row))} cannot be used. {error}"
+
+        for flaw, reason in find_declared_flaws(problem).items():
+            if flaw not in self._options.keep:
+                return (
+                    f"{_name_problem(problem.id)} cannot be used. {reason} {_CONSEQUENCES[flaw]} "
+                    f'To train on it anyway, pass keep=["{flaw}"].'
+                )
+        return problem
 
     def _find_objection(self, problem: Problem, decision: Decision) -> str:
         """Return why a problem must not be trained on, or an empty string."""

@@ -36,7 +36,7 @@ def check_values(grader: Grader, cases: list[tuple[dict[str, Any], dict[str, flo
     assert [reward.value for reward in rewards] == list(values), [r.reason for r in rewards]
 
 
-def test_codeforces_rows_need_no_options(server, caplog):
+def test_codeforces_rows_need_no_options(server):
     echo = [("ab\r\n", "ab\r\n")]
     copy = "open('output.txt', 'w').write(open('input.txt').read())"
     more = [{"input": "c\n", "output": "c\n"}]
@@ -45,12 +45,29 @@ def test_codeforces_rows_need_no_options(server, caplog):
         (codeforces_problem(echo, time_limit=0.3), {"import time; time.sleep(2); print('ab')": 0}),
         (codeforces_problem(echo, input_mode="file"), {copy: 1, "print(input())": 0}),
         (codeforces_problem(echo, generated_tests=more), {"print(input())": 1, "print('ab')": 0}),
-        (codeforces_problem([("", "YES 0.5")], generated_tests=19), {"print('yEs 0.5')": 1}),
-        (codeforces_problem([("", "YES 0.5")], generated_tests=19), {"print('YES 0.500001')": 0}),
+        (codeforces_problem([("", "YES 0.5")]), {"print('yEs 0.5')": 1}),
+        (codeforces_problem([("", "YES 0.5")]), {"print('YES 0.500001')": 0}),
         (codeforces_problem([("", "YES\r\nab")]), {"print('Yes ab')": 1, "print('YES AB')": 0}),
     ]
     check_values(Grader(server.url), cases)
-    assert caplog.text.count("only a part of their problem's tests") == 1
+
+
+def test_a_row_that_declares_a_flaw_is_graded_only_if_that_is_kept(server):
+    rows = [
+        codeforces_problem([("1", "2")], generated_tests=19),
+        codeforces_problem([("1", "2")], interaction_format="Ask.", executable=False),
+        codeforces_problem([("1", "2")], description="This is an interactive problem."),
+    ]
+
+    def grade(**options: Any) -> list[float | None]:
+        rewards = Grader(server.url, skip_broken=True, **options).grade_batch(
+            rows, ["print(2)"] * 3
+        )
+        return [reward.value for reward in rewards]
+
+    assert grade() == [None, None, 1]
+    assert grade(keep="missing_tests") == [1, None, 1]
+    assert grade(keep=["missing_tests", "interactive"]) == [1, 1, 1]
 
 
 def test_one_option_sets_the_comparison_of_all_problems_without_a_checker(server):

@@ -8,7 +8,7 @@ from accord.grader.replies.extraction import Code
 from accord.grader.session import Session
 from accord.grader.tasks.builder import ProgramToJudge
 from accord.grader.tasks.problem import Problem
-from accord.grader.trials.decisions import Decision, Flaw
+from accord.grader.trials.decisions import Decision, Flaw, find_declared_flaws
 from accord.grader.trials.validator import SCORE_RANGE_ADVICE, plan_program
 from accord.grader.verdicts.outcomes import SampleResult
 
@@ -62,6 +62,4 @@ def _collect_flaws(
         flaws[Flaw.NOT_ISOLATED] = decision.isolation.reason
     if not problem.solutions:
         flaws[Flaw.NO_SOLUTION] = "There is no solution to try."
-    if problem.missing_tests:
-        flaws[Flaw.MISSING_TESTS] = problem.missing_tests
-    return flaws
+    return flaws | find_declared_flaws(problem)

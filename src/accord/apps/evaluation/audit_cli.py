@@ -16,7 +16,7 @@ from typer import Argument, Option
 from accord.apps.evaluation import common
 from accord.apps.evaluation.audit import Flaws, find_flaws
 from accord.apps.evaluation.filtering import check_formats, write_rows
-from accord.apps.evaluation.statements import find_suspicions
+from accord.apps.evaluation.statements import REPAIRABLE_FLAWS, advise_repair, find_suspicions
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Quiet, Token, Url
 from accord.cli.output import escape_unprintable, print_fields, print_json
@@ -28,7 +28,7 @@ from accord.grader.formats.fields import USUAL_NAMES, Row
 from accord.grader.formats.problems import read_id, read_problem
 from accord.grader.session import Session
 from accord.grader.tasks.problem import MAX_TRIED_SOLUTIONS, Problem
-from accord.grader.trials.decisions import Flaw
+from accord.grader.trials.decisions import DECLARED_FLAWS, Flaw
 from accord.system.clock import SystemClock
 
 _MAX_LISTED_PROBLEMS = 10
@@ -43,22 +43,20 @@ _EXPLANATIONS = {
     Flaw.NOT_ISOLATED: "The tests cannot be isolated, so a reply could cheat.",
     Flaw.NO_SOLUTION: "Nothing shows that the tests can be passed.",
     Flaw.MISSING_TESTS: "The row has only a part of the tests, so wrong replies can pass.",
-    Flaw.ANY_CASE: "A suspicion: the statement allows any letter case. See --compare.",
-    Flaw.SEVERAL_ANSWERS: "A suspicion: the statement allows several answers. Add a checker.",
-    Flaw.TOLERANCE: "A suspicion: the statement allows a larger error in numbers. See --compare.",
-    Flaw.INTERACTIVE: "A suspicion: the problem is interactive, so its tests are only transcripts.",
+    Flaw.ANY_CASE: "A suspicion: the statement allows any letter case.",
+    Flaw.SEVERAL_ANSWERS: "A suspicion: the statement allows several answers.",
+    Flaw.TOLERANCE: "A suspicion: the statement allows a larger error in numbers.",
+    Flaw.INTERACTIVE: "A field or the statement says so. Its tests are then only transcripts.",
 }
-_KEPT_BY_DEFAULT = (
-    *(Flaw.NO_SOLUTION, Flaw.MISSING_TESTS),
-    *(Flaw.ANY_CASE, Flaw.SEVERAL_ANSWERS, Flaw.TOLERANCE, Flaw.INTERACTIVE),
-)
 
 
-class _Finding(msgspec.Struct, frozen=True):
+class _Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     row: int
     """The row's position in the data set, from 0."""
     id: str
     flaws: Flaws
+    advice: str | None = None
+    """How to repair the row, if its statement allows more than its tests."""
 
 
 def audit(
@@ -77,8 +75,7 @@ def audit(
         list[Flaw] | None,
         Option(
             metavar="FLAW",
-            help="A flaw to count as bad that is otherwise only reported, such as no_solution or "
-            "several_answers. May be repeated.",
+            help="A flaw to count as bad. Only no_solution is otherwise accepted.",
         ),
     ] = None,
     max_solutions: Annotated[
@@ -106,7 +103,7 @@ def audit(
 
     Each problem's own solutions must pass. An empty program and a constant answer must fail.
 
-    Statements are searched for signs that the tests reject right answers.
+    Statements are searched for signs that the tests reject right answers. Such problems count as bad too.
 
     Example: accord dataset audit train.jsonl --output clean.jsonl
     """
@@ -154,6 +151,9 @@ def audit(
     }
     if reported := sorted(kept_flaws - set(keep or ())):
         lines.append(("kept", f"those with {', '.join(reported)}. To remove them: --drop FLAW"))
+    suspected = {*REPAIRABLE_FLAWS, *DECLARED_FLAWS} - accepted
+    if removed := sorted({flaw for finding in findings for flaw in finding.flaws} & suspected):
+        lines.append(("not usable", f"those with {', '.join(removed)}. To keep them: --keep FLAW"))
     print_fields([*lines, *([("written", str(output))] if output else [])])
 
 
@@ -161,7 +161,7 @@ def _choose_accepted(keep: Collection[Flaw], drop: Collection[Flaw]) -> set[Flaw
     """Return the flaws that a usable problem may have. Raises CliError."""
     if both := set(keep) & set(drop):
         raise CliError(f"{min(both)} is given to both --keep and --drop. Remove one.", EXIT_USAGE)
-    return {*_KEPT_BY_DEFAULT, *keep} - set(drop)
+    return {Flaw.NO_SOLUTION, *keep} - set(drop)
 
 
 def _read_problems(
@@ -172,7 +172,9 @@ def _read_problems(
         with locate_errors(place):
             try:
                 problem = read(row)
-                yield problem, _Finding(position, problem.id, find_suspicions(row, problem.tests))
+                suspicions = find_suspicions(row, problem.tests)
+                advice = advise_repair(suspicions, problem.tests)
+                yield problem, _Finding(position, problem.id, suspicions, advice)
             except DataError as error:
                 if position == 0 and isinstance(error, MissingField):  # so an option is missing
                     raise
@@ -190,7 +192,7 @@ def _audit_all(
             progress.update(state(total=done + len(batch), finished=done, total_is_final=False))
             flaws = iter(find_flaws(session, [problem for problem, _ in batch if problem]))
             findings += [
-                replace(finding, flaws=next(flaws) | finding.flaws) if problem else finding
+                replace(finding, flaws=finding.flaws | next(flaws)) if problem else finding
                 for problem, finding in batch
             ]
     finally:
@@ -207,6 +209,8 @@ def _print_flaws(findings: Sequence[_Finding]) -> None:
         for finding in affected[:_MAX_LISTED_PROBLEMS]:
             line = f"{finding.id or f'row {finding.row}'}: {finding.flaws[flaw]}"
             print(f"  {escape_unprintable(textwrap.shorten(line, _MAX_LINE_CHARS))}")
+            if finding.advice and flaw in REPAIRABLE_FLAWS:
+                print(f"    {finding.advice}")
         if len(affected) > _MAX_LISTED_PROBLEMS:
             print(f"  and {len(affected) - _MAX_LISTED_PROBLEMS:,} more, which --json lists")
         print()

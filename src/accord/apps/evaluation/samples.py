@@ -14,6 +14,7 @@ from accord.grader.errors import DataError, MissingField, locate_errors
 from accord.grader.formats.documents import GENERATIONS_FIELD, ROWS_ROLE, read_documents
 from accord.grader.formats.encodings import convert
 from accord.grader.formats.fields import USUAL_NAMES, Document, FieldPaths, Row
+from accord.grader.formats.interaction import TRANSCRIPTS_MESSAGE, has_interaction_format
 from accord.grader.formats.layouts import MBPP_PREFIX
 from accord.grader.formats.multipl_e import is_multipl_e
 from accord.grader.formats.problems import read_id, read_problem
@@ -80,18 +81,18 @@ class SampleReader:
         self.has_unopened_reasoning = False
         """True if a reply has seemed to start inside its reasoning, although nothing says so."""
 
-    def read(self, problems: Path, samples: Path | None) -> tuple[list[Sample], int]:
-        """Return the samples in their file's order, and the number of all problems.
+    def read(self, problems: Path, samples: Path | None) -> tuple[list[Sample], list[str]]:
+        """Return the samples in their file's order, and the names of the problems that have none.
 
         Raises DataError, which names the line, OSError, and the errors of ``store``.
         """
         if samples is None:
-            found, problem_count = self._read_rows_with_replies(problems)
+            found, unsampled = self._read_rows_with_replies(problems)
         else:
-            found, problem_count = self._match(list(self._read_records(samples)), problems)
+            found, unsampled = self._match(list(self._read_records(samples)), problems)
         if not found:
             raise DataError(f"{samples or problems}: it has no samples.")
-        return found, problem_count
+        return found, unsampled
 
     def _read_sample_documents(self, path: Path) -> Iterator[tuple[str, Document]]:
         """Raise DataError for results in a directory, because they repeat the samples beside them."""
@@ -104,14 +105,14 @@ class SampleReader:
                 )
             yield place, document
 
-    def _read_rows_with_replies(self, path: Path) -> tuple[list[Sample], int]:
+    def _read_rows_with_replies(self, path: Path) -> tuple[list[Sample], list[str]]:
         samples = []
         problems: dict[str, Problem] = {}
         for place, document in self._read_sample_documents(path):
             with locate_errors(place):
                 reply_name, value = Row(document, self._paths).find_reply(has_problem=True)
                 row = Row(document, self._paths, reply_name)
-                problem = read_problem(row, self._store, self._options)
+                problem = self._read_problem(row)
                 first = problems.setdefault(problem.name, problem)
                 if first.tests_digest != problem.tests_digest:
                     message = f"An earlier row has the id {problem.name} too, but other tests."
@@ -119,7 +120,7 @@ class SampleReader:
                 for record in _split(document, place, problem.name, reply_name, value, self._spool):
                     record = msgspec.structs.replace(record, language=problem.language)
                     samples.append(self._build_sample(record, first))
-        return samples, len(problems)
+        return samples, [name for name in problems if not self._counts[name]]
 
     def _read_records(self, path: Path) -> Iterator[_Record]:
         for place, document in _unpack_all_codes(self._read_sample_documents(path)):
@@ -131,17 +132,17 @@ class SampleReader:
                 reply_name, value = row.find_reply(has_problem=False)
                 yield from _split(document, place, problem_id, reply_name, value, self._spool)
 
-    def _match(self, records: Sequence[_Record], path: Path) -> tuple[list[Sample], int]:
+    def _match(self, records: Sequence[_Record], path: Path) -> tuple[list[Sample], list[str]]:
         """Stream the problems, and read only those with samples."""
         index = _RecordIndex(records)
         samples: dict[int, Sample] = {}
-        problem_count = 0
+        unsampled = []
         for position, (place, document) in enumerate(read_documents(path)):
-            problem_count += 1
             with locate_errors(place):
                 row = Row(document, self._paths)
                 problem_id = _identify_problem(row) or str(position)
                 if not (numbers := index.find(problem_id, document)):
+                    unsampled.append(problem_id)
                     continue
                 if any(number in samples for number in numbers):
                     advice = ", or give each sample a language" if is_multipl_e(document) else ""
@@ -149,7 +150,7 @@ class SampleReader:
                         f"An earlier line has the id {problem_id} too. Remove one{advice}."
                     )
                 row = Row(document, self._paths)
-                problem = read_problem(row, self._store, self._options, default_id=problem_id)
+                problem = self._read_problem(row, problem_id)
 
             for number in numbers:
                 record = records[number]
@@ -164,7 +165,14 @@ class SampleReader:
         for number, record in enumerate(records):
             if number not in samples:
                 raise DataError(f"{record.place}: {_explain_missing_problem(record)}")
-        return [samples[number] for number in range(len(records))], problem_count
+        return [samples[number] for number in range(len(records))], unsampled
+
+    def _read_problem(self, row: Row, default_id: str = "") -> Problem:
+        problem = read_problem(row, self._store, self._options, default_id=default_id)
+        # Other harnesses do run the problems that are only tagged as interactive.
+        if problem.interaction and has_interaction_format(row):
+            raise DataError(f"{problem.interaction} {TRANSCRIPTS_MESSAGE}")
+        return problem
 
     def _build_sample(self, record: _Record, problem: Problem) -> Sample:
         tests = problem.tests

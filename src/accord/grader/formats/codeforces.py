@@ -12,12 +12,12 @@ from accord.grader.errors import DataError
 from accord.grader.formats.contests import CODECONTESTS_FIELDS, LIVECODEBENCH_FIELDS
 from accord.grader.formats.encodings import convert
 from accord.grader.formats.fields import has_codeforces_fields, is_blank
+from accord.grader.formats.interaction import has_interaction_format
 from accord.grader.formats.pairs import (
     Harness,
     Pairs,
     build_stdin_tests,
     has_outputs,
-    is_interactive,
     list_pairs,
 )
 from accord.grader.formats.sources import ProblemSource
@@ -41,6 +41,8 @@ class _Record(msgspec.Struct):
     """The tests that the statement shows."""
     official_tests: Any = None
     official_tests_complete: bool | None = None
+    testset_size: float | None = None
+    """The number of tests that Codeforces itself has."""
     generated_tests: Any = None
     """Their number, because they are published in other files. A user may put the tests in its place."""
 
@@ -57,8 +59,8 @@ def read_codeforces(source: ProblemSource) -> StdinTests:
     harness = _HARNESS.with_limits(record.time_limit, (record.memory_limit or 0) * MIB)
     if record.input_mode == "file":
         harness = replace(harness, input_file="input.txt", output_file="output.txt")
-    # An interactive problem is not executable either, and gets that more precise reason.
-    if record.executable is False and not is_interactive(source.row):
+    # An interactive problem is not executable either, and gets that more precise flaw.
+    if record.executable is False and not has_interaction_format(source.row):
         raise DataError("Its field executable is false, so its tests reject right programs.")
     pairs = [tuple(map(_drop_carriage_returns, pair)) for pair in _list_used_pairs(source, record)]
     return build_stdin_tests(source, harness, pairs, _find_examples(source, record, pairs))
@@ -91,7 +93,11 @@ def describe_missing_tests(source: ProblemSource) -> str:
     official = record.official_tests or (None if source.name == "generated_tests" else source.value)
     if used_count < (total := len(_list_field(source, official)) + generated_count):
         return f"It has {used_count:,} of its {total:,} published tests."
-    if record.official_tests_complete is False and not generated_count:
+
+    is_complete = record.official_tests_complete
+    if is_complete is None:
+        is_complete = used_count >= (record.testset_size or 0)
+    if not is_complete and not generated_count:
         return "Its official tests are incomplete, and it has no generated ones."
     return ""
 

@@ -19,6 +19,7 @@ from accord.grader.tasks.kinds.base import Tests
 LIVECODEBENCH_FIELDS = ("public_test_cases", "private_test_cases")
 CODECONTESTS_FIELDS = ("public_tests", "private_tests", "generated_tests", "hidden_tests")
 
+_CODECONTESTS_OWN_FIELDS = ("cf_contest_id", "cf_tags", "incorrect_solutions")
 _CODECONTESTS_PLUS_FIELDS = ("true_positive_rate", "correct_submissions", "generator_cmd")
 _LIVECODEBENCH = Harness(prelude="LiveCodeBench", seconds=6.0)
 _APPS = Harness(prelude="APPS", seconds=4.0, wraps_results="maybe")
@@ -90,9 +91,15 @@ def describe_missing_tests(source: ProblemSource) -> str:
     names = LIVECODEBENCH_FIELDS if source.name in LIVECODEBENCH_FIELDS else CODECONTESTS_FIELDS
     values = _decode_fields(source.row, names)
     present = [name for name, value in zip(names, values, strict=True) if not is_blank(value)]
-    if source.is_selected and (unused := [name for name in present if name != source.name]):
+    public_name, *hidden_names = names
+    unused = [name for name in present if name not in (source.name, public_name)]
+    if source.is_selected and unused:
         return f"Its {unused[0]} are not used."
-    return "It has only public tests." if present == [names[0]] else ""
+
+    # A user who wants feedback on all tests writes only public ones. That row lacks nothing.
+    signs = (*hidden_names, *_CODECONTESTS_OWN_FIELDS)
+    expects_hidden_tests = not source.row.fields.keys().isdisjoint(signs)
+    return "It has only public tests." if present == [public_name] and expects_hidden_tests else ""
 
 
 def is_codecontests_plus(source: ProblemSource) -> bool:

@@ -43,7 +43,8 @@ USUAL_NAMES: Mapping[str, tuple[str, ...]] = {
     "statement": (
         *("problem", "question", "question_content", "description", "problem_description"),
         *("problem_statement", "statement", "content", "prompt", "query"),
-        *("input_format", "output_format", "note", "cf_tags", "responses_create_params"),
+        *("input_format", "output_format", "note", "input_spec", "output_spec", "notes"),
+        "responses_create_params",
     ),
     "difficulty": ("difficulty",),
     **{role: (role,) for units in LIMIT_UNITS.values() for role in units},

@@ -42,9 +42,6 @@ _CALL_TYPES = ("functional", "function_call")
 _STDIN_TYPES = ("stdin", "stdin_stdout")
 _OTHER_TYPES = ("assert", "interactive")
 """The types of tests that are neither calls nor standard input, although they may have both fields."""
-_INTERACTIVE_MESSAGE = (
-    "It is interactive. Its tests are transcripts of a dialogue, which cannot judge a program."
-)
 _MARSHAL_VERSION = 2
 """Later versions give different bytes for equal values, which would defeat resuming."""
 _MAX_PUBLIC_CALLS = 100
@@ -242,17 +239,10 @@ def _choose_comparison(source: ProblemSource, harness: Harness, outputs: list[st
     return comparisons.choose_comparison(outputs)
 
 
-def is_interactive(row: Row) -> bool:
-    description = row.fields.get("interaction_format")
-    return bool(description) and not is_blank(description)
-
-
 def build_stdin_tests(
     source: ProblemSource, harness: Harness, pairs: Pairs, public: Collection[int]
 ) -> StdinTests:
     """Return tests with the row's own checker. ``public`` has positions in ``pairs``. Raises DataError."""
-    if is_interactive(source.row):
-        raise DataError(_INTERACTIVE_MESSAGE)
     if not pairs:
         raise DataError(NO_TESTS_MESSAGE)
 

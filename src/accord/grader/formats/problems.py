@@ -15,6 +15,7 @@ from accord.grader.formats.comparisons import parse_compare_option
 from accord.grader.formats.encodings import MAX_PARSED_CHARS, convert, decode_text
 from accord.grader.formats.fields import Row
 from accord.grader.formats.files import read_files, read_reply_path
+from accord.grader.formats.interaction import describe_interaction
 from accord.grader.formats.layouts import find_layout
 from accord.grader.formats.pairs import has_outputs
 from accord.grader.formats.sources import ProblemSource
@@ -23,12 +24,9 @@ from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags, add_own_tags
 from accord.grader.tasks.contents import ContentStore
 from accord.grader.tasks.files import place_files
 from accord.grader.tasks.kinds.base import RunMode, Tests, read_language
+from accord.grader.tasks.kinds.stdin import StdinTests
 from accord.grader.tasks.problem import MAX_TRIED_SOLUTIONS, Problem
 
-MISSING_TESTS_WARNING = (
-    "Some rows have only a part of their problem's tests, so wrong replies can pass. To list them: "
-    'accord dataset audit FILE. To add the rest, see "Codeforces" in the guide to rewards.'
-)
 _MAX_ID_CHARS = 100
 _CODECONTESTS_PYTHON = (3, "PYTHON3")
 
@@ -115,6 +113,8 @@ def read_problem(
         solution_language=solution_language,
         solution_field=solution_field,
         missing_tests=layout.describe_missing_tests(source),
+        # Tests that are code can play the other side, as for LeetCode's problems with that tag.
+        interaction=describe_interaction(row) if isinstance(tests, StdinTests) else "",
     )
 
 

@@ -30,6 +30,8 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     solution_field: str
     missing_tests: str
     """Which of the problem's tests the row lacks, if it shows that. Wrong replies may then pass."""
+    interaction: str
+    """Which field says that the problem is interactive, if any does. Right replies may then fail."""
 
     @functools.cached_property
     def tests_digest(self) -> str:

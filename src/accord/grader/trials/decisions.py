@@ -9,6 +9,7 @@ import sys
 import msgspec
 
 from accord.core.model.result import TestIsolation
+from accord.grader.tasks.problem import Problem
 from accord.system import user_cache
 
 _CACHE_KIND = "decision"
@@ -31,6 +32,16 @@ class Flaw(enum.StrEnum):
     SEVERAL_ANSWERS = "several_answers"
     TOLERANCE = "tolerance"
     INTERACTIVE = "interactive"
+
+
+DECLARED_FLAWS = (Flaw.INTERACTIVE, Flaw.MISSING_TESTS)
+"""The flaws that a row's own fields can show. The grader accepts them if the user names them."""
+
+
+def find_declared_flaws(problem: Problem) -> dict[Flaw, str]:
+    """Return those of ``DECLARED_FLAWS`` that a problem has, each with its evidence."""
+    evidence = {Flaw.INTERACTIVE: problem.interaction, Flaw.MISSING_TESTS: problem.missing_tests}
+    return {flaw: reason for flaw, reason in evidence.items() if reason}
 
 
 class Decision(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -25,10 +25,11 @@ ROWS = {
     "not_isolated": {"asserts": ["assert f(object())", *TESTS], "solution": RIGHT},
     "no_solution": {"asserts": TESTS},
     "missing_tests": {**ECHO, "official_tests_complete": False},
+    "interactive": {**ECHO, "tags": ["interactive"]},
     "several_answers": {**ECHO, "problem": "Print a letter. If there are several, print any."},
 }
 """A row for each flaw, and for one of the suspicions."""
-DROP = ("--drop=no_solution", "--drop=several_answers")
+KEPT = ("not_isolated", "missing_tests", "interactive", "several_answers")
 
 
 def test_each_flaw_is_named_and_the_bad_problems_are_left_out(server, tmp_path):
@@ -42,14 +43,21 @@ def test_each_flaw_is_named_and_the_bad_problems_are_left_out(server, tmp_path):
     report = json.loads(accord(server, *command, "--field", "tests=asserts").stdout)
     found = [(finding["row"], *finding["flaws"]) for finding in report["flawed"]]
     assert found == list(enumerate(ROWS))[1:]
-    assert json.loads(clean.read_text()) == [
-        ROWS[""],
-        ROWS["no_solution"],
-        ROWS["missing_tests"],
-        ROWS["several_answers"],
-    ]
-    accord(server, *command, "--field=tests=asserts", "--keep=not_isolated", *DROP)
-    assert json.loads(clean.read_text()) == [ROWS[""], ROWS["not_isolated"], ROWS["missing_tests"]]
+    assert 'this row a "checker"' in report["flawed"][-1]["advice"]
+    assert json.loads(clean.read_text()) == [ROWS[""], ROWS["no_solution"]]
+
+    options = [f"--keep={flaw}" for flaw in KEPT]
+    accord(server, *command, "--field=tests=asserts", "--drop=no_solution", *options)
+    assert json.loads(clean.read_text()) == [ROWS[flaw] for flaw in ("", *KEPT)]
+
+
+def test_the_guide_shows_the_real_advice(server, tmp_path):
+    row = {**ECHO, "id": "even", "problem": "You can print each letter in any case."}
+    (path := tmp_path / "train.json").write_text(json.dumps([row]))
+    report = accord(server, "dataset", "audit", str(path), "--field=tests=asserts").stdout
+    finding, summary = report.split(b"\n\n")
+    assert finding in (ROOT / "docs/howto/training/rewards.md").read_bytes()
+    assert b"--keep FLAW" in summary
 
 
 def test_the_guide_shows_the_real_report(server):

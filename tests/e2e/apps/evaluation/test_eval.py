@@ -67,6 +67,25 @@ def test_results_keep_the_order_and_format_of_human_eval(server, client, tmp_pat
     }
 
 
+def test_problems_without_samples_need_the_option_subset(server, tmp_path):
+    problems = [DOUBLE, {**DOUBLE, "task_id": "Own/1"}, {**DOUBLE, "task_id": "Own/2"}]
+    files = write_files(tmp_path, problems, [("Own/0", "    return 2 * x"), ("Own/2", "")])
+    refused = accord(server, "eval", *files)
+    assert (refused.returncode, refused.stdout) == (2, b"")
+    assert b"The first without any is Own/1" in refused.stderr
+
+    summary, _ = evaluate(server, files, "--subset")
+    assert (summary["pass@1"], summary["problems"]) == (0.5, 2)
+
+
+def test_rows_that_declare_a_flaw_count_as_in_their_harness(server, tmp_path):
+    tests = [{"input": "1", "output": "2"}]
+    row = {"task_id": "a", "public_tests": tests, "private_tests": [], "cf_tags": ["interactive"]}
+    process = accord(server, "eval", *write_files(tmp_path, [row], [("a", "print(2)")]), "--json")
+    assert json.loads(process.stdout)["pass@1"] == 1
+    assert process.stderr.count(b"as in the data set's own harness") == 2
+
+
 def test_results_that_are_judged_again_keep_no_field_of_their_old_verdict(server, tmp_path):
     files = write_files(tmp_path, [DOUBLE], [])
     sample = {"task_id": "Own/0", "completion": "    return 2 * x", "seed": 7}

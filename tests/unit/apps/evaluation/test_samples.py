@@ -111,6 +111,7 @@ MULTIPL_E = {"name": "a", "language": "lua", "prompt": "", "tests": "f()"}
         ([{**CONTEST, "private_test_cases": "AAAA"}], {}, "cannot be read"),
         ([{**CONTEST, "starter_code": "class Solution:"}], {}, "no func_name"),
         ([livecodebench_problem("a", [])], {}, "no tests"),
+        ([{**CONTEST, "interaction_format": "Ask."}], {}, "is interactive"),
         ([{"task_id": "a", "input_output": ""}], {}, "no tests"),
         ([{"task_id": "a", "input_output": {"inputs": ["1"]}}], {}, "no output"),
         ([{"task_id": "a", "test_list": []}], {}, "no tests"),
@@ -257,3 +258,14 @@ def test_rollouts_that_repeat_their_problem_are_not_kept_in_memory(tmp_path, has
 
     assert peak_bytes < (tmp_path / "s").stat().st_size * 0.75
     assert [sample.read_document() for sample in samples] == rows
+
+
+def test_the_problems_without_samples_are_named(tmp_path):
+    rows = [
+        {**PROBLEM, "completions": ["  pass"]},
+        {**PROBLEM, "task_id": "A/1", "completions": []},
+    ]
+    write(tmp_path, rows, [{"task_id": "A/0", "completion": "  pass"}])
+    for samples in (tmp_path / "s", None):
+        reader = SampleReader(ContentStore(lambda _: {}), {}, ReadOptions())
+        assert reader.read(tmp_path / "p", samples)[1] == ["A/1"]

@@ -99,8 +99,6 @@ def test_changed_arguments_reach_only_a_test_that_expects_them(test, write_back)
     [
         ({"tests": []}, "no tests"),
         ({**CODEFORCES, "official_tests": [], "generated_tests": 19}, "no tests"),
-        ({**CODEFORCES, "interaction_format": "Ask.", "executable": False}, "is interactive"),
-        ({"public_tests": [CASE], "interaction_format": "Ask."}, "is interactive"),
         ({**CODEFORCES, "executable": False}, "executable is false"),
         ({**CODEFORCES, "input_mode": "pipe"}, "input_mode"),
         ({**CODEFORCES, "time_limit": "1 second"}, "time_limit"),
@@ -197,7 +195,7 @@ def test_a_rows_own_limits_hold_unless_its_harness_ignores_them(row, seconds, me
     assert (tests.seconds, tests.memory_bytes >> 20) == (seconds, memory_mib)
 
 
-@pytest.mark.parametrize("value", [2, 400, 2000, "2 seconds"])
+@pytest.mark.parametrize("value", [60.5, 400, 2000, "2 seconds"])
 @pytest.mark.parametrize(("name", "option"), [("time_limit", "wall"), ("memory_limit", "memory")])
 def test_a_limit_without_a_unit_is_refused_unless_an_option_replaces_it(name, option, value):
     row = {**STDIN, name: value}
@@ -211,10 +209,18 @@ def test_a_limit_without_a_unit_is_refused_unless_an_option_replaces_it(name, op
 
 
 @pytest.mark.parametrize("tests", [STDIN, {"test": "assert f()"}])
-@pytest.mark.parametrize("name", ["time_limit", "time_limit_s", "timeLimit", "memory_limit_gb"])
+@pytest.mark.parametrize("name", ["memory_limit", "time_limit_s", "timeLimit", "memory_limit_gb"])
 def test_no_limit_is_ignored_for_its_name_or_the_kind_of_tests(tests, name):
     with pytest.raises(MissingField, match=f"--field ROLE={name}"):
         read({**tests, name: 2})
+
+
+@pytest.mark.parametrize("tests", [STDIN, {"test": "assert f()"}])
+@pytest.mark.parametrize("seconds", [0.5, 2, 60])
+def test_a_bare_time_limit_up_to_a_minute_is_in_seconds(tests, seconds):
+    assert read({**tests, "time_limit": seconds}).tests.seconds == seconds
+    with pytest.raises(MissingField, match="time_limit_s"):
+        read({**tests, "time_limit": seconds, "time_limit_s": 3})
 
 
 def test_a_role_gives_a_limit_its_unit_or_says_that_there_is_none():
@@ -244,11 +250,35 @@ def test_a_role_gives_a_limit_its_unit_or_says_that_there_is_none():
         ({"public_tests": [CASE], "private_tests": [CASE]}, None, ""),
         ({"public_tests": [CASE], "private_tests": [CASE]}, "public_tests", "private_tests"),
         ({"public_test_cases": [CASE], "private_test_cases": "[]"}, None, "only public"),
+        ({"public_tests": [CASE], "private_tests": []}, None, "only public"),
+        ({"public_tests": [CASE], "cf_contest_id": 1}, None, "only public"),
+        ({"public_tests": [CASE]}, None, ""),
+        ({"public_tests": [CASE], "private_tests": [CASE]}, "private_tests", ""),
+        ({"official_tests": [CASE], "testset_size": 9}, None, "incomplete"),
+        ({"official_tests": [CASE], "testset_size": 1}, None, ""),
     ],
 )
 def test_a_row_with_a_part_of_its_tests_says_so(row, path, missing):
     found = read(row, **({"tests": path} if path else {})).missing_tests
     assert (missing in found, bool(found)) == (True, bool(missing))
+
+
+@pytest.mark.parametrize(
+    ("row", "field"),
+    [
+        ({**CODEFORCES, "interaction_format": "Ask.", "executable": False}, "interaction_format"),
+        ({"public_tests": [CASE], "cf_tags": ["math", "interactive"]}, "cf_tags"),
+        ({"input_output": STDIN, "raw_tags": "['interactive', 'math']"}, "raw_tags"),
+        ({"ground_truth": STDIN, "extra_info": {"is_interactive": True}}, "is_interactive"),
+        ({**STDIN, "problem_type": "Interactive"}, "problem_type"),
+        ({**STDIN, "interactive": False, "interactor": "", "tags": ["non-interactive", 1]}, ""),
+        ({**STDIN, "problem": "This is an interactive problem."}, ""),
+        ({"test": "assert f()", "tags": ["Interactive"]}, ""),
+    ],
+)
+def test_a_row_is_interactive_only_if_a_field_says_so(row, field):
+    expected = field and f"It is interactive, as its field {field} says."
+    assert read(row).interaction == expected
 
 
 @pytest.mark.parametrize(
