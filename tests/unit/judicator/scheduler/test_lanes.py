@@ -84,6 +84,14 @@ def test_one_claim_is_divided_between_batches(world):
     assert (sorted(names), max(names.values()) <= 5) == (["a", "b", "c"], True)
 
 
+def test_a_claim_of_several_slots_starts_with_new_work_of_another_size(world):
+    machine = world.machine()
+    add_batch(world, "slow", 20)
+    run_one_by_one(world, machine, 2)
+    world.add(name="large", requires=Requirements(memory=2 << 30))
+    assert machine.take(2)[0].task.name == "large"
+
+
 def test_the_wait_of_a_prefetched_task_is_not_charged_to_its_batch(world):
     machine = world.machine(slots=8)
     add_batch(world, "slow", 20)
@@ -110,7 +118,7 @@ def test_a_batch_that_could_not_run_has_earned_no_credit(world):
     add_batch(world, "tagged", 20, requires=Requirements(tags=("gpu",)))
     add_batch(world, "plain", 30)
     run_one_by_one(world, machine, 10)
-    names = run_one_by_one(world, world.machine("e2", tags=("gpu",)), 6)
+    names = [run.task.name for run in world.machine("e2", slots=6, tags=("gpu",)).take(6)]
     assert names.count("plain") >= 2
 
 
