@@ -24,7 +24,6 @@ from accord.grader.replies.tags import USUAL_TAGS, ReasoningTags, add_own_tags
 from accord.grader.tasks.contents import ContentStore
 from accord.grader.tasks.files import place_files
 from accord.grader.tasks.kinds.base import RunMode, Tests, read_language
-from accord.grader.tasks.kinds.stdin import StdinTests
 from accord.grader.tasks.problem import MAX_TRIED_SOLUTIONS, Problem
 
 _MAX_ID_CHARS = 100
@@ -114,7 +113,7 @@ def read_problem(
         solution_field=solution_field,
         missing_tests=layout.describe_missing_tests(source),
         # Tests that are code can play the other side, as for LeetCode's problems with that tag.
-        interaction=describe_interaction(row) if isinstance(tests, StdinTests) else "",
+        interaction=describe_interaction(row) if tests.output_name else "",
     )
 
 

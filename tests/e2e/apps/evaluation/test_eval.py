@@ -329,7 +329,8 @@ def test_test_that_cannot_run_gives_no_score(server, tmp_path):
     problem = {**DOUBLE, "test": "import no_such_package\nassert double(1)"}
     process = accord(server, "eval", *write_files(tmp_path, [problem], [("Own/0", "    ...")]))
     assert (process.returncode, process.stdout) == (69, b"")
-    assert b"accord env create benchmarks no_such_package" in process.stderr
+    assert b"lacks no_such_package" in process.stderr
+    assert b"accord env create benchmarks PACKAGES" in process.stderr
     problem = {**DOUBLE, "test": "assert __import__('no_such_package')"}
     process = accord(server, "eval", *write_files(tmp_path, [problem], [("Own/0", "    ...")]))
     assert (process.returncode, process.stdout) == (1, b"")
