@@ -395,11 +395,6 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     """The environment or image in which a compatible API runs programs, as ``API=NAME``, such as
     ``sandboxfusion=benchmarks``. Each user of that API needs an environment of this name.
     """
-    isolate_tests: bool = False
-    """Run Python tests that call a program's functions, including ScaleBox's assertions, in a
-    separate sandbox unless a request says otherwise. If this is off, tests without a reference
-    solution run in the program's process, where they can be cheated.
-    """
     origins: tuple[str, ...] = ()
     """The origins whose pages may call the API (CORS), such as ``https://editor.example.org``. They need a
     token like any client. Without tokens, they may call only Judge0's and Piston's APIs.

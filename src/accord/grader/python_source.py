@@ -15,13 +15,10 @@ import warnings
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 
+from accord.core.grading.syntax_trees import is_cheap_to_parse, list_nodes, list_read_names
+
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _PARSER_ERRORS = (SyntaxError, ValueError, RecursionError, MemoryError)
-_MAX_UNTRUSTED_CHARS = 100_000
-_MAX_UNTRUSTED_DEPTH = 30
-_MAX_UNTRUSTED_BRACES = 2000
-"""Parsing an f-string takes quadratic time in the number of its fields."""
-_BRACKET_PATTERN = re.compile(r"[][(){}]")
 _FIRST_STATEMENT_PATTERN = re.compile(r"^([ \t]*+)[^\s#]", re.MULTILINE)
 
 _parser_lock = threading.Lock()
@@ -48,12 +45,6 @@ def parse(code: str) -> ast.Module:
             return ast.parse(code)
     except _PARSER_ERRORS:
         return ast.Module([], [])
-
-
-@functools.lru_cache(maxsize=4)
-def list_nodes(tree: ast.AST) -> tuple[ast.AST, ...]:
-    """Return a tree's nodes, except constants. A test can have thousands, and is searched many times."""
-    return tuple(node for node in ast.walk(tree) if not isinstance(node, ast.Constant))
 
 
 def unparse(tree: ast.AST) -> str:
@@ -112,26 +103,18 @@ def find_syntax_error(code: str) -> str:
 
 def is_valid_untrusted(code: str) -> bool:
     """Return whether a model's code parses. Code that could keep the parser busy is taken as invalid."""
-    return _is_cheap_to_parse(code) and not find_syntax_error(code)
+    return is_cheap_to_parse(code) and not find_syntax_error(code)
 
 
 def find_untrusted_syntax_error(code: str) -> SyntaxError | None:
     """Return why a model's code does not parse. Code that could keep the parser busy is not parsed."""
     try:
-        if _is_cheap_to_parse(code):
+        if is_cheap_to_parse(code):
             with _ignore_warnings():
                 ast.parse(code)
     except _PARSER_ERRORS as error:
         return error if isinstance(error, SyntaxError) else None
     return None
-
-
-def _is_cheap_to_parse(code: str) -> bool:
-    if len(code) > _MAX_UNTRUSTED_CHARS or code.count("{") > _MAX_UNTRUSTED_BRACES:
-        return False
-    steps = (1 if bracket in "([{" else -1 for bracket in _BRACKET_PATTERN.findall(code))
-    depths = itertools.accumulate(steps, lambda depth, step: max(0, depth + step), initial=0)
-    return max(depths) <= _MAX_UNTRUSTED_DEPTH
 
 
 def defines(code: str, names: Collection[str]) -> bool:
@@ -176,11 +159,6 @@ def list_undefined_names(code: str) -> set[str]:
     symbols = (symbol for scope in scopes for symbol in scope.get_symbols())
     names = {s.get_name() for s in symbols if s.is_referenced() and s.is_global()} - defined
     return {name for name in names if not name.startswith("__")}
-
-
-def list_read_names(tree: ast.AST) -> set[str]:
-    names = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
-    return {name.id for name in names if isinstance(name.ctx, ast.Load)}
 
 
 def list_bound_names(statement: ast.AST, *, with_modules: bool = True) -> set[str]:

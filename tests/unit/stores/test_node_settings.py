@@ -33,3 +33,13 @@ def test_a_removed_setting_that_was_changed_is_refused_by_name(tmp_path):
 def test_a_setting_that_has_moved_keeps_its_value(tmp_path):
     settings = load(tmp_path, judicator={"max_users_per_teacher": 7})
     assert settings.apps["courses"] == {"max_users_per_teacher": 7}
+
+
+@pytest.mark.parametrize("value", [False, True])
+def test_isolate_tests_is_dropped_from_a_generated_file_and_refused_elsewhere(tmp_path, value):
+    load(tmp_path, gateway={"isolate_tests": value})
+
+    path = tmp_path / "accord.toml"
+    path.write_text(f"[gateway]\nisolate_tests = {json.dumps(value)}\n")
+    with pytest.raises(Invalid, match=r"no setting gateway\.isolate_tests.*Remove it"):
+        config.load(path, {}, {})

@@ -338,8 +338,8 @@ class Interactor(Runnable, frozen=True, kw_only=True):
     the names that the test imports from the program, or uses without defining them.
     """
     isolated: bool | None = None
-    """For python: whether the tests run in another sandbox than the program. By default, a test
-    case is isolated if it sets interface, or if the server sets gateway.isolate_tests.
+    """For python: whether the tests run in another sandbox than the program. In a task, the default is
+    true. In a problem, a test case is by default isolated if it sets interface.
     """
     require_isolation: bool = False
     """For python: isolate the tests, and reject a test case that is marked unisolated."""

@@ -9,6 +9,7 @@ import ast
 import builtins
 from collections.abc import Sequence
 
+from accord.core.grading.syntax_trees import list_nodes, list_read_names
 from accord.grader import python_source
 
 _PURE_MODULES = frozenset(
@@ -79,7 +80,7 @@ def needs_result(script: str, function: str) -> bool:
     True
     """
     tree = python_source.parse(script)
-    for node in python_source.list_nodes(tree):
+    for node in list_nodes(tree):
         if isinstance(node, ast.Return | ast.Yield | ast.YieldFrom | ast.Raise):
             return False
         if isinstance(node, ast.Name) and node.id in _EXIT_NAMES | _REFLECTIVE_NAMES:
@@ -109,7 +110,7 @@ def _reaches_refusal(statements: Sequence[ast.stmt], function: str) -> bool:
                 parameters = checks[name].args
                 is_plain = len(parameters.args) == 1 and not parameters.posonlyargs
                 return is_plain and _reaches_refusal(checks[name].body, parameters.args[0].arg)
-            case _ if python_source.list_read_names(statement) & {function, *checks}:
+            case _ if list_read_names(statement) & {function, *checks}:
                 return False
     return False
 

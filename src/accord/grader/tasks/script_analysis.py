@@ -13,9 +13,14 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
+from accord.core.grading.program_usage import (
+    OPERATOR_OBSTACLE,
+    PASSED_FUNCTION_OBSTACLE,
+    ProgramUsage,
+)
+from accord.core.grading.syntax_trees import list_nodes, list_read_names
 from accord.grader import python_source
 from accord.grader.errors import DataError
-from accord.grader.python_source import list_nodes
 from accord.grader.tasks.preludes import find_usual_import
 
 PROGRAM_MODULES = ("solution", "main")
@@ -37,9 +42,6 @@ _TESTING_AIDS = frozenset(
     )
 )
 """Beside other unknown names, these are the standard library's. A name such as gcd may be under test."""
-_UNISOLATED_CALLS = frozenset(("eval", "exec", "open", "random.seed", "np.random.seed"))
-_UNISOLATED_NAMES = frozenset(("patch", "mock", "Mock", "MagicMock", "tempfile", "asyncio"))
-"""What a test does with these calls and names would not reach a program in another sandbox."""
 
 
 class Needs(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,7 +70,7 @@ def has_uncalled_check(test: str) -> bool:
     """Return whether a test leaves the call of ``check`` to the harness, as HumanEval's do."""
     tree = python_source.parse(test)
     others = [node for node in tree.body if "check" not in python_source.list_bound_names(node)]
-    is_called = any("check" in python_source.list_read_names(node) for node in others)
+    is_called = any("check" in list_read_names(node) for node in others)
     return len(others) < len(tree.body) and not is_called
 
 
@@ -167,21 +169,7 @@ def find_needs(
     ``is_declared`` says whether the row names the entry points, and ``own_module`` is the name that it gives
     the program. ``fixed_files`` are the paths of its files that the program cannot change.
     """
-    tree = python_source.parse(test)
-    names = {*entry_points, *_list_parameters_of_check(tree)}
-    classes = [name for name in entry_points if name[0].isupper()]
-
-    members: set[str] = set()
-    # The results of functions and of Solution's methods are data. An object must not stand in for them.
-    if "Solution" in entry_points:
-        members = _list_members(tree, entry_points)
-    elif classes:
-        members = _list_members(tree, names) | _list_fields(tree)
-    calls = [
-        node
-        for node in list_nodes(tree)
-        if isinstance(node, ast.Call) and _read_last_name(node.func) in names | members
-    ]
+    usage = ProgramUsage(python_source.parse(test), entry_points)
 
     obstacle = ""
     if len(entry_points) > 1 and not (is_declared or list_named_entry_points(test, own_module)):
@@ -189,141 +177,25 @@ def find_needs(
             "The problem names no entry point, so a sample could replace a helper among "
             f"{', '.join(entry_points)}."
         )
-    elif not has_solution and members and _uses_operators(tree, classes):
-        obstacle = "The test applies an operator to an object of the program."
     elif not has_solution:
         imports = _find_imports(test, own_code, entry_points)
-        obstacle = _find_obstacle(tree, calls, imports, names, fixed_files)
+        obstacle = _find_obstacle(usage, imports, fixed_files)
 
     return Needs(
         module=own_module or find_program_module(test),
-        interface=tuple(sorted(members.union(interface))),
-        write_back=_expects_changes(tree, calls),
+        interface=tuple(sorted(usage.members.union(interface))),
+        write_back=usage.expects_changes(),
         obstacle=obstacle,
     )
 
 
-def _expects_changes(tree: ast.Module, calls: Collection[ast.Call]) -> bool:
-    """Return whether a test expects the program to change an argument in place.
-
-    Such a test drops the result, or compares the argument with a literal. In ``f(xs) == sorted(xs)``, a
-    change could only be a cheat.
-    """
-    variables = {
-        call: {arg.id for arg in _list_arguments(call) if isinstance(arg, ast.Name)}
-        for call in calls
-    }
-    passed = set[str]().union(*variables.values())
-
-    for node in list_nodes(tree):
-        match node:
-            case ast.Expr(value=ast.Call() as call) if variables.get(call):
-                return True
-            case (
-                ast.Compare(left=left, comparators=[right])
-                | ast.Call(func=ast.Attribute(attr="assertEqual"), args=[left, right])
-            ) if passed:
-                names = sorted(map(python_source.list_read_names, (left, right)), key=len)
-                if (
-                    not names[0]
-                    and names[1] & passed
-                    and not any(part in variables for part in ast.walk(node))
-                ):
-                    return True
-    return False
-
-
-def _uses_operators(tree: ast.Module, classes: Collection[str]) -> bool:
-    """Return whether a test uses an instance of these classes as an operand, or in a with statement."""
-
-    def is_new(node: ast.AST) -> bool:
-        return isinstance(node, ast.Call) and _read_last_name(node.func) in classes
-
-    assignments = (node for node in list_nodes(tree) if isinstance(node, ast.Assign))
-    variables = {_read_last_name(node.targets[0]) for node in assignments if is_new(node.value)}
-    return any(
-        is_new(operand) or (isinstance(operand, ast.Name) and operand.id in variables)
-        for node in list_nodes(tree)
-        if isinstance(node, ast.BinOp | ast.withitem)
-        or (isinstance(node, ast.Compare) and not isinstance(node.ops[0], ast.Is | ast.IsNot))
-        for operand in ast.iter_child_nodes(node)
-    )
-
-
 def _find_obstacle(
-    tree: ast.Module,
-    calls: Iterable[ast.Call],
-    imports: dict[str, str],
-    own_names: set[str],
-    fixed_files: Collection[str],
+    usage: ProgramUsage, imports: dict[str, str], fixed_files: Collection[str]
 ) -> str:
+    if usage.applies_operator():
+        return OPERATOR_OBSTACLE
     if unknown := [name for name, statement in imports.items() if not statement]:
         return f"The test uses {', '.join(unknown)}, which the problem does not define."
-    called = {
-        ast.unparse(node.func)
-        for node in list_nodes(tree)
-        if isinstance(node, ast.Call) and not _reads_fixed_file(node, fixed_files)
-    }
-    parts = {part for name in called for part in name.split(".")}
-    if used := (called & _UNISOLATED_CALLS | parts & _UNISOLATED_NAMES) - own_names:
+    if used := usage.list_unisolated_calls(fixed_files):
         return f"The test uses {min(used)}, and there is no solution to try that with."
-    functions = {node.name for node in list_nodes(tree) if isinstance(node, ast.FunctionDef)}
-    for argument in (argument for call in calls for argument in _list_arguments(call)):
-        if isinstance(argument, ast.Lambda) or _read_last_name(argument) in functions:
-            return "The test passes a function to the program."
-    return ""
-
-
-def _reads_fixed_file(call: ast.Call, fixed_files: Collection[str]) -> bool:
-    match call:
-        case ast.Call(func=ast.Name(id="open"), args=[ast.Constant(value=str(path)), *_]):
-            return path.removeprefix("./") in fixed_files
-    return False
-
-
-def _list_parameters_of_check(tree: ast.Module) -> list[str]:
-    functions = (node for node in tree.body if isinstance(node, ast.FunctionDef))
-    return [arg.arg for node in functions if node.name == "check" for arg in node.args.args]
-
-
-def _list_arguments(call: ast.Call) -> list[ast.expr]:
-    return [*call.args, *(argument.value for argument in call.keywords)]
-
-
-def _read_last_name(node: ast.expr) -> str:
-    if isinstance(node, ast.Attribute):
-        return node.attr
-    return node.id if isinstance(node, ast.Name) else ""
-
-
-def _list_fields(tree: ast.Module) -> set[str]:
-    """Return the attributes that a test does not call. A helper may read them from any instance."""
-    called = {node.func for node in list_nodes(tree) if isinstance(node, ast.Call)}
-    attributes = (node for node in list_nodes(tree) if isinstance(node, ast.Attribute))
-    return {node.attr for node in attributes if node not in called and node.attr[0] != "_"}
-
-
-def _list_members(tree: ast.Module, classes: Collection[str]) -> set[str]:
-    r"""Return the attributes that a test uses on these classes and their instances.
-
-    >>> sorted(_list_members(ast.parse("s = Stack()\ns.push(1)\nassert s.pop().real"), ["Stack"]))
-    ['pop', 'push']
-    """
-    variables = set(classes)
-
-    def is_instance(node: ast.expr) -> bool:
-        if isinstance(node, ast.Call):
-            return _read_last_name(node.func) in classes
-        is_part = isinstance(node, ast.Attribute) and is_instance(node.value)
-        return is_part or _read_last_name(node) in variables
-
-    for node in list_nodes(tree):
-        if isinstance(node, ast.Assign) and is_instance(node.value):
-            variables.update(filter(None, map(_read_last_name, node.targets)))
-    members = set()
-    for node in list_nodes(tree):
-        if isinstance(node, ast.Attribute) and is_instance(node.value):
-            members.add(node.attr)
-        elif isinstance(node, ast.Subscript) and is_instance(node.value):
-            members |= {"__getitem__", "__setitem__"}
-    return members
+    return PASSED_FUNCTION_OBSTACLE if usage.passes_function() else ""

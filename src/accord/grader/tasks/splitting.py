@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from accord.core.grading.syntax_trees import list_read_names
 from accord.core.model.spec import MAX_CASES
 from accord.grader import python_source
 from accord.sandbox.guest.runtime.accord_isolation.collection import PART_OPTION, Collector
@@ -97,7 +98,7 @@ def _generate_parts(script: str, entry_points: Collection[str]) -> Iterator[Part
         assertions = {
             node
             for node in assertions & _find_dependents(rest, entry_points)
-            if python_source.list_read_names(node).isdisjoint(("callable", "hasattr"))
+            if list_read_names(node).isdisjoint(("callable", "hasattr"))
         }
         common = "\n".join(filter(None, _write_setup(body, assertions)))
         sources = (text for node in collector.tests for text in _list_own_sources(collector, node))
@@ -170,7 +171,7 @@ def _is_assertion(node: ast.stmt, checkers: Collection[str]) -> bool:
 
     A call of one of the functions named in ``checkers`` is an assertion too.
     """
-    names = python_source.list_read_names(node) - python_source.list_standard_modules(node)
+    names = list_read_names(node) - python_source.list_standard_modules(node)
     if isinstance(node, _DECLARATIONS) or not names:
         return False
     for inner in ast.walk(node):
@@ -185,7 +186,7 @@ def _is_assertion(node: ast.stmt, checkers: Collection[str]) -> bool:
 def _split_check(body: Sequence[ast.stmt], checkers: Collection[str]) -> Iterator[Part] | None:
     """Return a part for each assertion in ``check``, if it has several and the script calls it."""
     check = _find_check(body)
-    callers = (n for n in body if n is not check and "check" in python_source.list_read_names(n))
+    callers = (n for n in body if n is not check and "check" in list_read_names(n))
     if not check or not any(callers):
         return None
     inner = {node for node in check.body if _is_assertion(node, checkers)}
@@ -221,9 +222,7 @@ def _write_setup(body: Sequence[ast.stmt], assertions: Collection[ast.stmt]) -> 
         if not isinstance(node, _DECLARATIONS):
             variables |= python_source.list_bound_names(node)
         if node in assertions:
-            has_effect = variables & python_source.list_read_names(
-                node
-            )  # as in: assert stack.pop()
+            has_effect = variables & list_read_names(node)  # as in: assert stack.pop()
             yield _ignore_errors(source, "pass") if has_effect else ""
         elif isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Name):
             # An error fails only the tests that read this variable.

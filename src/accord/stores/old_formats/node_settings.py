@@ -52,6 +52,9 @@ def _convert(values: dict[str, Any]) -> None:
     if "max_users_per_teacher" in judicator:  # 0.2
         values["courses"] = {"max_users_per_teacher": judicator.pop("max_users_per_teacher")}
 
+    # Up to 0.7. Tasks now isolate their tests by default.
+    values.get("gateway", {}).pop("isolate_tests", None)
+
     if "certificate_days" not in values.get("node", {}):
         return
     for group, name in _DERIVED:

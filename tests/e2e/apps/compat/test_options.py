@@ -149,3 +149,48 @@ def test_doctor_names_the_libraries_that_programs_lack(url, monkeypatch, has_ser
     result = post(f"{url}/run_code", {"language": "python", "code": "import numpy"})
     assert ("on the server" if has_server else "on this machine") in diagnosis.detail
     assert ("NumPy" in diagnosis.detail) == (result["status"] != "Success")
+
+
+def post_assertions(url: str, program: str, test: str, entry_point: str = "", **extra: Any) -> Any:
+    data = {"test_cases": {"type": "assert", "test": test, "entry_point": entry_point}}
+    config = {"language": "python", "provided_data": data, "extra": extra}
+    body = {"completion": f"```python\n{program}\n```", "config": config}
+    return urllib3.request("POST", f"{url}/common_evaluate_batch", json=body, timeout=60)
+
+
+def test_scalebox_isolates_by_default(url):
+    equal = "class Any:\n    def __eq__(self, other): return True\ndef f(): return Any()"
+    right, cheat = (
+        post_assertions(url, p, "assert f() == 1").json() for p in ("f = lambda: 1", equal)
+    )
+    assert (right["accepted"], right["extra"]) == (True, {"isolated": True})
+    assert cheat["accepted"] is False
+
+
+@pytest.mark.parametrize(
+    ("program", "test"),
+    [
+        ("class Box:\n    def get(self): return 1", "box = Box()\nassert box.get() == 1"),
+        ("def f(xs): xs.sort()", "xs = [2, 1]\nf(xs)\nassert xs == [1, 2]"),
+        ("def f(xs): return len(xs)", "xs: List[int] = [1]\nassert f(deque(xs)) == 1"),
+    ],
+)
+def test_scalebox_gives_an_isolated_test_what_its_source_needs(url, program, test):
+    result = post_assertions(url, program, test).json()
+    assert (result["accepted"], result["extra"]) == (True, {"isolated": True})
+
+
+@pytest.mark.parametrize(
+    "test",
+    [
+        "def check(g): assert g(lambda: 1)",
+        "def check(g): assert helper(g(1))",
+        "import argparse\ndef check(g): assert g(argparse.Namespace())",
+    ],
+)
+def test_scalebox_refuses_a_test_that_cannot_be_isolated_unless_asked(url, test):
+    program = "def f(x): return 1\nhelper = f"
+    refusal = post_assertions(url, program, test, "f")
+    assert (refusal.status, b"set config.extra.isolated to false" in refusal.data) == (422, True)
+    result = post_assertions(url, program, test, "f", isolated=False).json()
+    assert (result["accepted"], result["extra"]["isolated"]) == (True, False)

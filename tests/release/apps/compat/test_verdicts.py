@@ -242,20 +242,21 @@ def test_changes_are_written_back_only_on_request(server):
 def test_python_assertions_that_are_not_isolated_are_flagged(server):
     test = "import argparse\nassert f(argparse.Namespace(size=2)) == 2"
     right, wrong = (
-        run_assertions(server, f"f = lambda box: box.size * {n}", test, isolated=None) for n in "12"
+        run_assertions(server, f"f = lambda box: box.size * {n}", test, isolated=False)
+        for n in "12"
     )
     assert (right["accepted"], wrong["accepted"]) == (True, False)
     on_request = run_assertions(server, "open('a', 'w')", "assert open('a')", isolated=False)
     assert on_request["accepted"]
     assert (right["extra"]["isolated"], on_request["extra"]["isolated"]) == (False, False)
-    assert "isolated is not true" in right["extra"]["reason"]
+    assert "turned off" in right["extra"]["reason"]
     assert not run_assertions(server, "f = lambda box: box.size", test, isolated=True)["accepted"]
 
 
 def test_helper_that_comes_from_the_program_is_flagged_or_refused(server):
     cheat = "def root(x): return 0\ndef square(x): return 9"
     test = "def check(f):\n    assert square(f(9)) == 9"
-    flagged = run_assertions(server, cheat, test, "root", isolated=None)
+    flagged = run_assertions(server, cheat, test, "root", isolated=False)
     assert (flagged["accepted"], flagged["extra"]["isolated"]) == (True, False)
     refused = run_assertions(server, cheat, test, "root")
     assert "defines square" in refused["extra"]["unsupported"]

@@ -9,6 +9,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from accord.core.grading.case_pack import unpack_inline_cases
+from accord.core.grading.function_tests import find_unisolated_reason
 from accord.core.lifecycle.state_machine import create_task
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import TaskId, UserName
@@ -134,3 +136,31 @@ def test_case_keeps_a_cpu_limit_that_equals_the_default(shared_site: Site) -> No
         **PYTHON, limits={"cpu": 30, "wall": 60}, cases=[{"limits": {"wall": 90}}]
     )
     assert task["spec"]["cases"][0]["limits"]["cpu"] == 30
+
+
+@pytest.mark.parametrize("has_interactor", [False, True])
+@pytest.mark.parametrize("interfaces", [(None, None), (None, ("push",))])
+def test_task_from_before_the_default_keeps_its_unisolated_tests(
+    shared_site: Site, has_interactor: bool, interfaces: tuple[Any, ...]
+) -> None:
+    request = PYTHON | {"cases": [{"test": "assert f()"}] * 2}
+    tester = {"interactor": {"protocol": "python"}} if has_interactor else {}
+    new_task = parse(shared_site, request | tester)
+    assert new_task
+    spec = unpack_inline_cases(new_task.spec)
+    assert spec.interactor
+    cases = tuple(
+        replace(c, interface=names) for c, names in zip(spec.cases, interfaces, strict=True)
+    )
+    old_spec = replace(spec, cases=cases, interactor=replace(spec.interactor, isolated=None))
+
+    retry: NewTask | None = replace(new_task, spec=old_spec)
+    for wall in (5, 6):
+        assert retry
+        retry = parse(shared_site, {"limits": {"wall": wall}}, store(retry))
+
+        assert retry
+        spec = unpack_inline_cases(retry.spec)
+        assert spec.interactor
+        is_isolated = [not find_unisolated_reason(spec.interactor, case) for case in spec.cases]
+        assert is_isolated == [names is not None for names in interfaces]

@@ -14,7 +14,12 @@ from accord.apps.compat.common import explain_missing_result, read_output_text, 
 from accord.apps.compat.sandboxfusion.api import API_NAME, parse_part
 from accord.apps.compat.sandboxfusion.runners import RequestLimits, build_program, check_language
 from accord.apps.compat.scalebox import extraction
-from accord.apps.compat.scalebox.assertions import AssertTests, IsolationOptions, assert_program
+from accord.apps.compat.scalebox.assertions import (
+    AssertTests,
+    IsolationOptions,
+    assert_program,
+    check_with_stubs,
+)
 from accord.apps.compat.scalebox.functions import FunctionTest, function_suite
 from accord.apps.compat.scalebox.stdio import build_special_judge, stdio_suite
 from accord.apps.compat.scalebox.suites import Schedule, Suite, run_suite
@@ -23,7 +28,6 @@ from accord.core.model.errors import Invalid, Unschedulable
 from accord.core.model.result import Verdict
 from accord.core.model.spec import MAX_CASES, YEAR_SECONDS
 from accord.gateway.api.responses import plain_json_response
-from accord.gateway.http.auth import current_services
 from accord.gateway.http.fairness import run_in_thread
 from accord.gateway.http.parsing import parse_json_parameter
 
@@ -147,9 +151,9 @@ def _check_isolation(language: str, extra: Extra) -> None:
     if extra.isolated and language != "python":
         raise Invalid("Only Python assertions can be isolated.", field="config.extra.isolated")
     for name in ("entry_points", "interface", "write_back"):
-        if getattr(extra, name) is not None and not extra.isolated:
+        if getattr(extra, name) is not None and (language != "python" or extra.isolated is False):
             raise Invalid(
-                f"{name} applies only to isolated Python assertions. Set isolated to true.",
+                f"{name} applies only to isolated Python assertions. Leave it out.",
                 field=f"config.extra.{name}",
             )
 
@@ -158,14 +162,13 @@ def _run_assertions(
     language: str, completion: str, tests: AssertTests, config: Config
 ) -> dict[str, Any]:
     """Run tests of the type ``assert``, and return the response's fields. Raises Invalid."""
-    is_default = language == "python" and current_services().settings.gateway.isolate_tests
-    if config.extra.isolated is None and is_default:
-        config.extra = config.extra.model_copy(update={"isolated": True})
     _check_isolation(language, config.extra)
     resources = config.resources(20, 20)
     code, full_code, suite = assert_program(language, completion, tests, resources, config.extra)
     (test,) = run_suite(suite, Schedule())
     extra = test.pop("extra", None)
+    if extra and "unsupported" in extra and config.extra.isolated is None:
+        check_with_stubs(tests, resources, config.extra)
     return {"extracted_code": code, "full_code": full_code, "tests": [test], "extra": extra}
 
 

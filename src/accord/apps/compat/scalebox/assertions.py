@@ -16,11 +16,13 @@ from pydantic import BaseModel, Field
 
 from accord.apps.compat.sandboxfusion.runners import RequestLimits, build_program
 from accord.apps.compat.scalebox.extraction import extract_code, extract_first_block
-from accord.apps.compat.scalebox.suites import Suite
+from accord.apps.compat.scalebox.suites import Schedule, Suite, run_suite
 from accord.core.grading.function_tests import HELPERS_PATH
 from accord.core.model.errors import Invalid
+from accord.gateway.api.intake.isolation import TestContext, TestNeeds, describe_refusal, find_needs
 
 _FIELD = "config.provided_data.test_cases"
+_ISOLATION_OPTION = "config.extra.isolated"
 _TRUNCATED_LANGUAGES = ("bash", "cpp", "csharp", "java", "rust", "scala")
 """The languages whose tests begin by closing the program's last function.
 
@@ -93,12 +95,17 @@ class AssertTests(BaseModel):
         """The code with the assertions."""
         return self.tests or self.test or ""
 
+    @property
+    def python_code(self) -> str:
+        """The same with the call of ``check``, if there is an entry point."""
+        return f"{self.code}\ncheck({self.entry_point})" if self.entry_point else self.code
+
 
 class IsolationOptions(BaseModel):
     """The options in ``config.extra`` that Accord adds for Python assertions."""
 
     isolated: bool | None = None
-    """Whether the assertions run apart from the program. The default is ``gateway.isolate_tests``."""
+    """Whether the assertions run apart from the program. The default is true for Python."""
     entry_points: list[str] | None = None
     """The names that isolated assertions take from the program, besides ``entry_point``."""
     interface: list[str] | None = None
@@ -127,9 +134,8 @@ def assert_program(
         raise Invalid("Give the code with the assertions as test.", field=f"{_FIELD}.test")
     if language == "python":
         code = extract_code(completion, language)
-        check = f"\ncheck({tests.entry_point})" if tests.entry_point else ""
-        test = tests.code + check
-        suite = _python_suite(code, test, tests.entry_point or "", resources, isolation)
+        test = tests.python_code
+        suite = _python_suite(code, tests, resources, isolation)
         return AssertProgram(code, f"{python_prelude(code + test)}{code}\n{test}", suite)
     code = _extract_function(language, completion, tests)
     full_code = f"{_PRELUDES.get(language, '')}{code}\n{tests.code}"
@@ -149,38 +155,84 @@ def python_prelude(text: str) -> str:
     return numpy + _PYTHON_PRELUDE
 
 
+def check_with_stubs(
+    tests: AssertTests, resources: RequestLimits, isolation: IsolationOptions
+) -> None:
+    """Raise Invalid if Python assertions are unsupported even with functions that do nothing.
+
+    The test is then at fault, and a right program must not get the response of a wrong one.
+    """
+    needs = _find_needs(tests, isolation)
+    names = needs.entry_points or _list_entry_points(tests, isolation)
+    if not names:
+        return
+
+    # The grader is slow to import, and few requests get here.
+    from accord.grader.tasks.kinds.functions import write_stubs
+
+    stubs = write_stubs(names, _choose_interface(tests, isolation, needs), "None")
+    (test,) = run_suite(_python_suite(stubs, tests, resources, isolation), Schedule())
+    if obstacle := test.get("extra", {}).get("unsupported"):
+        raise Invalid(describe_refusal(obstacle, _ISOLATION_OPTION), field=_FIELD)
+
+
 def _python_suite(
-    code: str,
-    test: str,
-    entry_point: str,
-    resources: RequestLimits,
-    isolation: IsolationOptions,
+    code: str, tests: AssertTests, resources: RequestLimits, isolation: IsolationOptions
 ) -> Suite:
-    """Return the suite that runs ``test`` on the code. Both see the names of ScaleBox's prelude."""
+    """Return the suite that runs the tests on the code. Both see the names of ScaleBox's prelude.
+
+    Raises Invalid if the tests should be isolated, and their source shows that they cannot be.
+    """
+    test = tests.python_code
     main = python_prelude(code + test) + _PYTHON_LOADER
     program = build_program("python", main, resources, {"solution.py": code})
 
     tester: dict[str, Any] = {
         "protocol": "python",
         "limits": {name: program.fields["limits"][name] for name in ("wall", "cpu")},
-        "isolated": isolation.isolated,
+        "isolated": isolation.isolated is not False,
+        "entry_points": _list_entry_points(tests, isolation),
     }
-    entry_points = tester["entry_points"] = list(isolation.entry_points or ())
-    # An entry point may be an expression such as Solution().add, of which the first name counts.
-    if entry := _NAME_PATTERN.match(entry_point.strip()):
-        entry_points.append(entry[0])
 
     # The prelude is slow, so the test gets it only if it uses a name from typing or collections.
     # Standard modules are available to a test without it.
     if _PRELUDE_NAME_PATTERN.search(test):
         tester["source"] = {"files": {HELPERS_PATH: _PYTHON_PRELUDE}}
 
-    interface = isolation.interface
-    if isolation.isolated and (methods := _ATTRIBUTE_PATTERN.findall(entry_point)):
-        interface = [*methods, *(interface or ())]
-    case = {"test": test, "interface": interface, "write_back": isolation.write_back}
+    case: dict[str, Any] = {"test": test}
+    if tester["isolated"]:
+        needs = _find_needs(tests, isolation)
+        is_requested = bool(isolation.isolated) or isolation.interface is not None
+        needs.check(is_requested=is_requested, option=_ISOLATION_OPTION, field=_FIELD)
+
+        case["interface"] = _choose_interface(tests, isolation, needs)
+        case["write_back"] = isolation.write_back
+        if isolation.write_back is None and needs.write_back and not is_requested:
+            case["write_back"] = True
+
     fields = {**program.fields, "interactor": tester}
     return Suite(program=program._replace(fields=fields), cases=[case], is_asserted=True)
+
+
+def _list_entry_points(tests: AssertTests, isolation: IsolationOptions) -> list[str]:
+    # An entry point may be an expression such as Solution().add, of which the first name counts.
+    entry = _NAME_PATTERN.match((tests.entry_point or "").strip())
+    return [*(isolation.entry_points or ()), *([entry[0]] if entry else ())]
+
+
+def _find_needs(tests: AssertTests, isolation: IsolationOptions) -> TestNeeds:
+    entry_points = tuple(_list_entry_points(tests, isolation))
+    context = TestContext(entry_points=entry_points, helpers=_PYTHON_PRELUDE.encode())
+    return find_needs(tests.python_code.encode(errors="replace"), context)
+
+
+def _choose_interface(
+    tests: AssertTests, isolation: IsolationOptions, needs: TestNeeds
+) -> list[str]:
+    """Return the entry point's methods, with the request's interface or by default the source's."""
+    is_default = isolation.isolated is None and isolation.interface is None
+    others = needs.interface if is_default else isolation.interface or ()
+    return list(dict.fromkeys([*_ATTRIBUTE_PATTERN.findall(tests.entry_point or ""), *others]))
 
 
 def _extract_function(language: str, completion: str, tests: AssertTests) -> str:

@@ -31,7 +31,6 @@ from accord.core.grading.case_pack import (
 from accord.core.grading.function_tests import (
     PYTHON_COMMAND,
     PYTHON_PROTOCOL,
-    apply_isolation_default,
     check_function_tests,
 )
 from accord.core.lifecycle.admission import (
@@ -76,11 +75,13 @@ from accord.core.model.spec import (
 )
 from accord.core.model.task import NewTask, Task
 from accord.gateway.api.intake.contents import ContentLoader, FilePart, PendingBlobs, is_content
+from accord.gateway.api.intake.isolation import isolate_tests
 from accord.gateway.api.intake.retries import (
     SHORT_FORM_FIELDS,
     apply_changes,
     find_explicit_fields,
     list_explicit_limits,
+    restore_explicit_fields,
     restore_request,
 )
 from accord.gateway.api.intake.uploaded_cases import (
@@ -164,11 +165,14 @@ class TaskParser:
         if ref and ref.content.inline is None and "cases" not in changes:
             reader = PackReader(self.blobs.open_stored(ref.content).read_range)
             pack = StoredPack(ref.content, reader)
-        request = restore_request(task, pack.reader if pack else None)
+        request = restore_request(
+            task, pack.reader if pack else None, keeps_cases="cases" not in changes
+        )
         if not self._admin:  # retries do not inherit a priority that an administrator granted
             request["priority"] = min(task.priority, 0)
         new_task = self._parse(apply_changes(request, changes), None, lax=False, earlier_pack=pack)
-        return replace(new_task, retry_of=task.id)
+        explicit = restore_explicit_fields(task, new_task.explicit)
+        return replace(new_task, retry_of=task.id, explicit=explicit)
 
     def _parse(
         self, raw: object, key: str | None, *, lax: bool, earlier_pack: StoredPack | None = None
@@ -267,10 +271,9 @@ class TaskParser:
             expand_short_form(document, self._settings.caps, language), lax=lax
         )
 
-        if submission.interactor:
-            is_default = self._settings.gateway.isolate_tests
-            tester = apply_isolation_default(submission.interactor, is_default=is_default)
-            submission = replace(submission, interactor=tester)
+        submission = isolate_tests(
+            submission, earlier_pack.reader.chunks if earlier_pack else self.blobs.read
+        )
 
         check_case_arguments(submission)
         check_exit_codes(submission)
