@@ -46,6 +46,8 @@ class Preload(msgspec.Struct, frozen=True, kw_only=True):
     """True if the program runs only once, and so must not wait for the cache. It then gets one only if its
     user has just run other programs on this slot.
     """
+    has_fixed_hashes: bool = False
+    """True if the programs set ``FIXED_HASH_ENV``. A fork server must then start with it too."""
 
 
 class ImageRoot(msgspec.Struct, frozen=True, kw_only=True):

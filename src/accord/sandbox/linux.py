@@ -427,7 +427,11 @@ class LinuxSandboxProvider:
             mounts,
             network=network,
             # A cache does not pay off in a sandbox that is used once.
-            preload=Preload(imported=preload.imported, cached=preload.cached if owner else ()),
+            preload=Preload(
+                imported=preload.imported,
+                cached=preload.cached if owner else (),
+                has_fixed_hashes=preload.has_fixed_hashes,
+            ),
             confidential=confidential,
             image=image,
         )

@@ -328,7 +328,9 @@ class PoolKey(msgspec.Struct, frozen=True):
     image: ImageRoot | None = None
 
     def without_cache(self) -> PoolKey:
-        return msgspec.structs.replace(self, preload=Preload(imported=self.preload.imported))
+        return msgspec.structs.replace(
+            self, preload=msgspec.structs.replace(self.preload, cached=())
+        )
 
 
 def pool_key(

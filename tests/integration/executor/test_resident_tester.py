@@ -16,7 +16,7 @@ from accord.config import SandboxSettings
 from accord.core.grading.exposure import Exposure
 from accord.core.grading.function_tests import DEFAULT_TESTER, HELPERS_PATH, PYTHON_COMMAND
 from accord.core.model.ids import UserName
-from accord.core.model.languages import PRESETS
+from accord.core.model.languages import FIXED_HASH_ENV, PRESETS
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.result import Result, Verdict, inline_content
 from accord.core.model.spec import Case, Environment, Spec
@@ -115,6 +115,16 @@ def test_the_tester_stays_after_a_usual_test(program, test, verdict, slot):
     assert first.verdict is second.verdict is verdict
     assert first.feedback == second.feedback
     assert slot.find_tester() == tester
+
+
+def test_the_tester_stays_with_fixed_hashes(slot):
+    step = msgspec.structs.replace(DEFAULT_TESTER.execute, env=FIXED_HASH_ENV)
+    testers = set()
+    for _ in range(2):
+        assert slot.judge(RIGHT, TEST, execute=step).verdict is Verdict.OK
+        testers.add(slot.find_tester())
+    assert len(testers) == 1
+    assert None not in testers
 
 
 def test_the_tester_stays_after_helpers_and_with_other_time_limits(slot):

@@ -15,6 +15,7 @@ import msgspec
 import pytest
 
 from accord.core.model.errors import Invalid, SandboxError
+from accord.core.model.languages import FIXED_HASH_ENV
 from accord.core.model.limits import MIB
 from accord.executor.run.step import open_anonymous_file
 from accord.executor.toolchains import sandbox_env
@@ -383,6 +384,20 @@ def test_fresh_interpreter_has_its_own_hash_seed(provider):
     others = {run_main(sandbox, fresh_interpreter=True)[1] for _ in range(2)}
     sandbox.close()
     assert (len(forks), len(others)) == (1, 2)
+
+
+def test_fixed_hashes_are_those_of_a_fresh_interpreter_in_every_fork_server(provider):
+    program = b"print(hash('a'), 'ACCORD_LINE' in open('/proc/self/environ').read())"
+    outputs = []
+    for user, is_fresh in (("ann", False), ("bob", False), ("bob", True)):
+        sandbox = provider.open(0, DISK_BYTES, user=user, preload=Preload(has_fixed_hashes=True))
+        sandbox.write("main.py", [program])
+        outputs.append(run_main(sandbox, env=FIXED_HASH_ENV, fresh_interpreter=is_fresh)[1].split())
+        sandbox.close()
+
+    hashes, are_forks = zip(*outputs, strict=True)
+    assert len(set(hashes)) == 1
+    assert are_forks == ("True", "True", "False")
 
 
 def test_every_attack_of_the_self_test_fails(provider, monkeypatch):

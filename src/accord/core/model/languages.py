@@ -28,6 +28,8 @@ TOOLCHAINS_DIR = "/toolchains"
 """The directory in a sandbox that holds the installed toolchain, in a subdirectory named after the
 language.
 """
+FIXED_HASH_ENV = {"PYTHONHASHSEED": "0"}
+"""Gives Python the same string hashes in each run. With any other seed, a program loses the fork server."""
 HELPER_DIR = ".accord"
 """The directory of a language's helper file (``Preset.helper_file``), relative to the working directory."""
 

@@ -15,7 +15,7 @@ from accord.core.grading.exposure import exposure_of
 from accord.core.grading.function_tests import has_function_tests
 from accord.core.lifecycle.admission import active_preset
 from accord.core.model.errors import Invalid, SandboxError, ToolchainBroken
-from accord.core.model.languages import HELPER_DIR, PRESETS
+from accord.core.model.languages import FIXED_HASH_ENV, HELPER_DIR, PRESETS
 from accord.core.model.output_files import DroppedFile, KeptFiles
 from accord.core.model.replica import Phase, is_comparison_number
 from accord.core.model.result import Content, StepResult, Verdict
@@ -171,6 +171,7 @@ class ProgramRunner:
         if user and self._run.is_confidential:
             user += " " + exposure_of(self._run.assignment.task, confidential=True).secret
 
+        has_fixed_hashes = FIXED_HASH_ENV.items() <= spec.execute.env.items()
         with snapshot.open("rb", buffering=0) if snapshot else nullcontext() as file:
             self._sandbox = context.sandbox_provider.open(
                 self._slot,
@@ -179,7 +180,7 @@ class ProgramRunner:
                 user,
                 network=spec.network,
                 snapshot_fd=file.fileno() if file else None,
-                preload=self.preload,
+                preload=replace(self.preload, has_fixed_hashes=has_fixed_hashes),
                 confidential=self._run.is_confidential,
                 image=image,
             )

@@ -21,6 +21,7 @@ from accord.core.grading.checker_protocols import CheckerOutput, InteractionResu
 from accord.core.grading.checks import MAX_CHECKER_OUTPUT_BYTES
 from accord.core.grading.function_tests import HELPERS_PATH, TEST_PATH
 from accord.core.model.errors import SandboxError
+from accord.core.model.languages import FIXED_HASH_ENV
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.result import StepResult, Verdict
 from accord.core.model.spec import Spec
@@ -139,7 +140,7 @@ def _encode_job(run: Run, spec: Spec, tester: Spec) -> bytes | None:
     helpers = source.files if source else {}
     has_files = (source and source.zip) or helpers.keys() - {HELPERS_PATH} or spec.checker_files
     test = spec.execute.stdin
-    if test is None or has_files or tester.execute.env:
+    if test is None or has_files or tester.execute.env not in ({}, FIXED_HASH_ENV):
         return None
 
     contents = {TEST_PATH: test, **helpers}

@@ -24,6 +24,7 @@ from pathlib import Path
 import msgspec
 
 from accord.core.model.errors import SandboxError, Unavailable
+from accord.core.model.languages import FIXED_HASH_ENV
 from accord.ports.sandbox import ImageRoot, Mount, Preload, Sandbox
 from accord.programs.locate import BWRAP, find_program
 from accord.sandbox.accounting.disk import DiskMeter
@@ -485,6 +486,8 @@ class BwrapLauncher:
                 fork_env = toolchain_python.FORK_SERVER_ENV
                 child_fds[2] = code_bundle.create_memfd(toolchain_code.bundle)
                 fds_to_close.append(child_fds[2])
+            if preload.has_fixed_hashes:
+                fork_env = fork_env | FIXED_HASH_ENV
 
             argv += ["--remount-ro", "/", "--chdir", mounts.WORK_DIR]
             argv += (
