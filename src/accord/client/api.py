@@ -231,6 +231,13 @@ class Client(CourseMethods):
         digests = upload_all(self._http, sources, temporary=temporary)
         return [{"sha256": digest} for digest in digests]
 
+    def download(self, sha256: str, file: IO[bytes]) -> None:
+        """Write one of your uploads, such as the archive of an environment, to a file.
+
+        Raises NotFound if you have no blob with this digest.
+        """
+        self._http.download(f"/api/v1/blobs/{quote(sha256, safe='')}", file)
+
     def renew_upload(self, sha256: str) -> bool:
         """Keep an upload for another day. Return False if the server no longer has it.
 

@@ -27,7 +27,8 @@ LOCAL_PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 _LOCAL_MACHINE = {"arm64": "aarch64", "AMD64": "x86_64"}.get(platform.machine(), platform.machine())
 _RATTLER_REQUIREMENT = "py-rattler==0.30.2"
 """The library that downloads Python. Pinned, because its interface changes often."""
-_GLIBC_MINOR_VERSIONS = range(28, 16, -1)
+MAX_WHEEL_GLIBC = (2, 28)
+_GLIBC_MINOR_VERSIONS = range(MAX_WHEEL_GLIBC[1], 16, -1)
 """The glibc versions whose wheels are accepted. Debian 10 has 2.28."""
 _STDERR_FD = 2
 """The descriptor that receives installer output. In a notebook, ``sys.stderr`` is not a real file."""
@@ -209,9 +210,16 @@ def _fetch_python(target: PythonTarget, directory: Path, tools_dir: Path) -> Non
 
 
 def install_packages(
-    pip_args: Sequence[str], directory: Path, cross_target: PythonTarget | None
+    pip_args: Sequence[str],
+    directory: Path,
+    cross_target: PythonTarget | None,
+    *,
+    timeout: float | None = None,
 ) -> None:
-    """Install packages for this Python, or for ``cross_target``, which allows only prebuilt wheels."""
+    """Install packages for this Python, or for ``cross_target``, which allows only prebuilt wheels.
+
+    Raises AccordClientError if that fails, or takes more than ``timeout`` seconds.
+    """
     # urllib3 is slow to import, and a worker that imports this module may not have it.
     from accord.client.proxies import check_proxy_variables
 
@@ -231,7 +239,11 @@ def install_packages(
             tags = ("manylinux2014", *(f"manylinux_2_{minor}" for minor in _GLIBC_MINOR_VERSIONS))
             argv += [f"--platform={tag}_{cross_target.machine}" for tag in tags]
     argv += ["--target", str(directory), *pip_args]
-    if subprocess.run(argv, stdout=_STDERR_FD, check=False).returncode:
+    try:
+        process = subprocess.run(argv, stdout=_STDERR_FD, check=False, timeout=timeout)
+    except subprocess.TimeoutExpired as error:
+        raise AccordClientError(f"The packages were not installed within {timeout:g} s.") from error
+    if process.returncode:
         raise AccordClientError("The packages could not be installed. The reason is above.")
 
 

@@ -10,6 +10,7 @@ from accord.grader.options import TaskOptions
 from accord.grader.tasks.builder import TaskBuilder
 from accord.grader.tasks.contents import ContentStore
 from accord.grader.trials.libraries import LibraryChecker
+from accord.grader.trials.provider import PackageProvider
 from accord.grader.trials.validator import ProblemValidator
 from accord.grader.verdicts.runner import TaskRunner
 
@@ -30,8 +31,9 @@ class Session:
     ) -> None:
         self.runner = runner
         self.store = ContentStore(upload or partial(runner.client.upload, temporary=True))
-        self.builder = TaskBuilder(self.store, options)
-        self.libraries = LibraryChecker(runner, options)
+        self.packages = PackageProvider(runner, options.environment)
+        self.builder = TaskBuilder(self.store, options, self.packages.choose_environment)
+        self.libraries = LibraryChecker(runner, options, self.packages)
         self.validator = ProblemValidator(
             runner, self.builder, self.libraries, partial_credit=partial_credit
         )
@@ -40,4 +42,5 @@ class Session:
         """Upload all files again, unless the server still has them. Problems must be read again."""
         self.store.clear()
         self.builder.clear()
+        self.packages.clear()
         self.libraries.clear()  # the server may have been installed again

@@ -10,7 +10,7 @@ import contextlib
 import hashlib
 import os
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 MAX_ENTRIES = 256
@@ -57,6 +57,26 @@ def write(kind: str, key: object, value: bytes, section: str = _STARTUP_SECTION)
         if len(entries) > MAX_ENTRIES:
             for entry in sorted(entries, key=os.path.getmtime)[:-MAX_ENTRIES]:
                 entry.unlink()
+
+
+@contextlib.contextmanager
+def lock(kind: str, key: object, section: str = _STARTUP_SECTION) -> Iterator[None]:
+    """Keep other processes and threads from computing the same entry, if the cache is usable.
+
+    The kernel releases the lock of a process that dies.
+    """
+    import fcntl  # Windows lacks it, and imports this module too
+
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError):  # each process then computes the value
+            path = _entry_path(f"{kind}-lock", key, section, create=True)
+            fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+            stack.callback(os.close, fd)
+            fcntl.flock(fd, fcntl.LOCK_EX)
+            stack.callback(
+                fcntl.flock, fd, fcntl.LOCK_UN
+            )  # a fork may have inherited the descriptor
+        yield
 
 
 def identify_file(path: str | Path) -> tuple[object, ...]:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import msgspec
 
+from accord.core.model.languages import FIXED_HASH_ENV
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.result import TestIsolation
 from accord.core.model.spec import YEAR_SECONDS
@@ -18,6 +19,7 @@ from accord.grader.replies.extraction import Code
 from accord.grader.tasks.contents import Content, ContentStore, Fields
 from accord.grader.tasks.files import FileTree, place_files
 from accord.grader.tasks.kinds.base import RunMode, Stage
+from accord.grader.tasks.packages import find_packages
 from accord.grader.tasks.problem import Problem
 
 _MIN_WALL_SECONDS = 1.0
@@ -25,6 +27,11 @@ _MIN_WALL_SECONDS = 1.0
 _MAX_LABEL_CHARS = 128
 _MAX_CACHED_SUITES = 1024
 _MAX_CACHED_COUNTS = 200_000
+_HASH_ENV_BY_LANGUAGE = {"perl": {"PERL_HASH_SEED": "0"}, "python": FIXED_HASH_ENV}
+"""With random hashes, copies of a reply that prints a set would get different rewards."""
+
+ChooseEnvironment = Callable[[str, Collection[str]], str | None]
+"""Returns the environment of a task, given its language and the provided packages that it may import."""
 
 
 class ProgramToJudge(msgspec.Struct, frozen=True, kw_only=True):
@@ -45,12 +52,20 @@ class ProgramToJudge(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskBuilder:
-    """Builds tasks, and uploads their large files to ``store``. Thread-safe."""
+    """Builds tasks, and uploads their large files to ``store``. Thread-safe.
 
-    def __init__(self, store: ContentStore, options: TaskOptions) -> None:
+    Without ``choose_environment``, each task has the environment of the options.
+    """
+
+    def __init__(
+        self,
+        store: ContentStore,
+        options: TaskOptions,
+        choose_environment: ChooseEnvironment | None = None,
+    ) -> None:
         self.store = store
         self.options = options
-        self._environment = {"environment": options.environment} if options.environment else {}
+        self._choose_environment = choose_environment or (lambda *_: options.environment)
         self._suites: Memo[Fields] = Memo(_MAX_CACHED_SUITES)
         self._positions: Memo[Sequence[int]] = Memo(_MAX_CACHED_SUITES)
         self._test_counts: Memo[int] = Memo(_MAX_CACHED_COUNTS)
@@ -73,13 +88,15 @@ class TaskBuilder:
             if program.max_seconds < tests.choose_seconds(mode):
                 limits["cpu"] = program.max_seconds
             fields = {
-                "language": tests.choose_runtime(program.language),
+                **self._describe_runtime(
+                    tests.choose_runtime(program.language), program.problem, files
+                ),
                 "limits": limits,
                 **self._add_files(files, row_files),
-                **self._environment,
                 **tests.choose_compile_step(program.language),
                 **self._get_suite(program),
             }
+            fields = _fix_hashes(fields)
 
             if program.total_seconds < YEAR_SECONDS:
                 # The server checks the total only between test cases, but one may have all tests.
@@ -95,13 +112,21 @@ class TaskBuilder:
 
     def build_auxiliary(self, name: str, problem: Problem, files: Mapping[str, Content]) -> Fields:
         """Return a task that runs a Python program with a problem's limits and files, but not its tests."""
-        return {
+        fields = {
             "name": name,
-            "language": "python",
+            **self._describe_runtime("python", problem, files),
             "limits": problem.tests.choose_limits(RunMode(options=self.options)),
             **self._add_files(files, problem.files.program),
-            **self._environment,
         }
+        return _fix_hashes(fields)
+
+    def _describe_runtime(
+        self, language: str, problem: Problem, files: Mapping[str, Content]
+    ) -> Fields:
+        """Return a task's language, and the environment that a program with these files needs."""
+        sources = (file for file in files.values() if isinstance(file, str))
+        environment = self._choose_environment(language, problem.packages | find_packages(*sources))
+        return {"language": language} | ({"environment": environment} if environment else {})
 
     def _add_files(self, own: Mapping[str, Content], row_files: FileTree) -> Fields:
         copied, linked = place_files(self.store.add_source(own)["files"], row_files)
@@ -149,6 +174,22 @@ class TaskBuilder:
             f"{problem.tests_digest} {variant} {program.has_few_tasks}",
             lambda: problem.tests.build_suite(self._get_mode(program), self.store),
         )
+
+
+def _fix_hashes(task: Fields) -> Fields:
+    """Return a task whose program and checker each have a fixed hash seed."""
+    task = _add_hash_seed(task)
+    return task | {"expected": _add_hash_seed(task["expected"])} if "expected" in task else task
+
+
+def _add_hash_seed(program: Fields) -> Fields:
+    """Return the fields of a program with the seed for its language. A row's own variables come first."""
+    seed = _HASH_ENV_BY_LANGUAGE.get(str(program.get("language")).partition("@")[0])
+    step = program.get("execute", {})
+    has_own_form = "env" in program or not isinstance(step, dict)
+    if seed is None or has_own_form or not isinstance(env := step.get("env") or {}, dict):
+        return program
+    return program | {"execute": step | {"env": seed | env}}
 
 
 def _build_labels(program: ProgramToJudge, mode: RunMode, code_path: str) -> dict[str, str]:

@@ -19,6 +19,8 @@ class RowFile(msgspec.Struct, frozen=True):
 
     content: Content
     is_large: bool
+    packages: tuple[str, ...] = ()
+    """Those of the packages that the grader provides which it may import."""
 
 
 FileTree = Mapping[str, RowFile]

@@ -10,6 +10,7 @@ import msgspec
 from accord.grader.replies.extraction import Code
 from accord.grader.tasks.files import RowFiles
 from accord.grader.tasks.kinds.base import Tests
+from accord.grader.tasks.packages import find_packages_of_tests
 
 MAX_TRIED_SOLUTIONS = 3
 """A problem is broken if this many of its solutions fail. Scraped lists have some for Python 2."""
@@ -47,6 +48,12 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             self.solutions[:MAX_TRIED_SOLUTIONS],
         )
         return hashlib.sha256(repr(parts).encode()).hexdigest()
+
+    @functools.cached_property
+    def packages(self) -> frozenset[str]:
+        """Those of the packages that the grader provides which the tests or the row's files may import."""
+        in_files = (file.packages for file in self.files.all.values())
+        return find_packages_of_tests(*self.tests.list_sources()).union(*in_files)
 
     @property
     def languages(self) -> list[str]:

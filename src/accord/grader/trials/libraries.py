@@ -16,14 +16,16 @@ from accord.grader.errors import MissingLibrary, NoVerdict
 from accord.grader.memo import Memo
 from accord.grader.options import TaskOptions
 from accord.grader.tasks.contents import Fields
-from accord.grader.tasks.problem import Problem
+from accord.grader.tasks.packages import NUMPY, find_packages
+from accord.grader.tasks.problem import MAX_TRIED_SOLUTIONS, Problem
 from accord.grader.trials.benchmark_libraries import build_library_check, format_install_command
+from accord.grader.trials.provider import PackageProvider
 from accord.grader.verdicts.runner import TaskRunner
 
 _MAX_CACHED_ANSWERS = 10_000
 _REFUSAL = "Nothing was judged, because correct samples would fail:"
 _MAX_QUOTED_CHARS = 200
-_HARNESS_MODULES = frozenset({"numpy"})
+_HARNESS_MODULES = frozenset({NUMPY})
 """Every harness runs Python samples where these are installed, so a sample may rely on them."""
 _IMPORT_PATTERN = re.compile(
     r"^[ \t]*(?:from[ \t]+(\w{1,100})(?:\.[\w.]*)?[ \t]+import\b|import[ \t]+([\w.][\w., \t]{0,200}))",
@@ -46,13 +48,21 @@ class LibraryChecker:
     Its methods raise the errors of the runner. MissingLibrary has the command that adds what is missing.
     """
 
-    def __init__(self, runner: TaskRunner, options: TaskOptions) -> None:
-        self.key = ""
-        """If set, a later process with the same key finds these tasks instead of running them again."""
+    def __init__(self, runner: TaskRunner, options: TaskOptions, packages: PackageProvider) -> None:
+        self._packages = packages
         self._runner = runner
         self._options = options
         self._identities: Memo[str] = Memo(_MAX_CACHED_ANSWERS)
         self._is_missing: Memo[bool] = Memo(_MAX_CACHED_ANSWERS)
+
+    @property
+    def key(self) -> str:
+        """If set, a later process with the same key finds these tasks instead of running them again."""
+        return self._packages.key
+
+    @key.setter
+    def key(self, key: str) -> None:
+        self._packages.key = key
 
     def identify(self, language: str, problem: Problem) -> str:
         """Return a text that changes with the language's toolchain, or with Python's packages.
@@ -71,6 +81,13 @@ class LibraryChecker:
             )
         except Unschedulable as error:
             raise _language_error(language, f"cannot run ({str(error).rstrip('.')})") from error
+
+    def list_provided(self, problem: Problem) -> list[str]:
+        """Return the packages that the grader adds for a problem's trials, which depend on them."""
+        solutions = (code.text for code in problem.solutions[:MAX_TRIED_SOLUTIONS])
+        programs = (problem.tests.write_prelude(code) + code for code in solutions)
+        packages = problem.packages | find_packages(*programs)
+        return sorted(self._packages.provide(problem.solution_language, packages))
 
     def clear(self) -> None:
         """Forget what the server has answered."""
@@ -114,7 +131,9 @@ class LibraryChecker:
             missing, _ = self._probe_python(sorted(unknown))
             return {module: module in missing for module in unknown}
 
-        return {name for name, lacks in self._is_missing.get_many(modules, probe).items() if lacks}
+        answers = self._is_missing.get_many(modules, probe)
+        missing = {name for name, is_missing in answers.items() if is_missing}
+        return missing - self._packages.provide("python", missing)
 
     def _explain_lack(self, modules: Collection[str]) -> str:
         if not modules:

@@ -109,7 +109,8 @@ class ProblemValidator:
         decisions = {}
         caches = {}
         for problem, lack in zip(problems, self._libraries.explain_lacks(problems), strict=True):
-            cache = DecisionCache((*context, self._identify_toolchains(problem)))
+            toolchains = self._identify_toolchains(problem)
+            cache = DecisionCache((*context, toolchains, self._libraries.list_provided(problem)))
             caches[problem.digest] = cache
             if decision := _cannot_run(lack) if lack else cache.get(problem.digest):
                 decisions[problem.digest] = decision

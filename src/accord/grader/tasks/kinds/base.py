@@ -253,6 +253,10 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
         """Return the Python modules that the prompt, the tests and this code of a solution import."""
         return set()
 
+    def list_sources(self) -> Sequence[str]:
+        """Return the tests' own code that may import Python packages, apart from what a program includes."""
+        return ()
+
     def write_prelude(self, code: str) -> str:
         """Return the imports that a contest's harness puts before this Python code."""
         return ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Sequence
 from typing import ClassVar
 
 from accord.core.model.languages import PRESETS
@@ -96,6 +97,9 @@ class CommandTests(Tests, frozen=True, kw_only=True):
                 "text": store.add_shared(self.success_text),
             },
         }
+
+    def list_sources(self) -> Sequence[str]:
+        return (self.script,)
 
     def count_cases(self) -> int:
         return 1

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, ClassVar
 
 import msgspec
@@ -118,6 +118,9 @@ class EvalPlusTests(FunctionTests, frozen=True, kw_only=True):
         """Return whether the solution always gives the same results, and an empty program none."""
         is_empty = proofs.gives_no_result(self.scaffold.assemble(""), self.function)
         return is_empty and proofs.is_deterministic(self.prompt + self.canonical_solution)
+
+    def list_sources(self) -> Sequence[str]:
+        return self.prompt, self.canonical_solution
 
     def list_required_modules(self, solution: str) -> set[str]:
         return script_analysis.list_foreign_imports([self.scaffold.assemble(solution)])

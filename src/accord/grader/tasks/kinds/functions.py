@@ -8,6 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from accord.core.model.languages import FIXED_HASH_ENV
 from accord.core.model.result import TestIsolation
 from accord.grader.errors import DataError
 from accord.grader.tasks.contents import Content, ContentStore, Fields
@@ -58,7 +59,11 @@ class FunctionTests(Tests, frozen=True, kw_only=True):
         return language
 
     def build_suite(self, mode: RunMode, store: ContentStore) -> Fields:
-        tester: Fields = {"protocol": "python", "limits": self.choose_tester_limits(mode)}
+        tester: Fields = {
+            "protocol": "python",
+            "limits": self.choose_tester_limits(mode),
+            "env": FIXED_HASH_ENV,
+        }
         tester |= self.build_tester(mode, store)
         access: Fields = {}
         if mode.isolation is None:

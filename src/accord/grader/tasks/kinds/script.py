@@ -8,6 +8,7 @@ from typing import ClassVar
 
 from accord.client.json_values import encode_text
 from accord.core.grading.function_tests import HELPERS_PATH
+from accord.core.grading.syntax_trees import list_read_names
 from accord.core.model.result import TestIsolation
 from accord.grader import python_source
 from accord.grader.replies.extraction import Code, extract_code
@@ -129,6 +130,9 @@ class ScriptTests(FunctionTests, frozen=True, kw_only=True):
         # The tests import the program, so its main guard must not run.
         return {"main.py": "import solution", "solution.py": self.scaffold.assemble("")}
 
+    def list_sources(self) -> Sequence[str]:
+        return (*self.scripts, self.helpers)
+
     def list_required_modules(self, solution: str) -> set[str]:
         sources = [self.scaffold.assemble(solution), *self.scripts, self.helpers]
         return script_analysis.list_foreign_imports(sources) - {self.needs.module}
@@ -151,6 +155,6 @@ def _find_expected_literal(script: str) -> str:
             case _:
                 continue
         for operand in operands:
-            if not python_source.list_read_names(operand):
+            if not list_read_names(operand):
                 return python_source.unparse(operand)
     return "True"
