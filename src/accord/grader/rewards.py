@@ -209,6 +209,8 @@ class RewardPipeline:
 
         self._check(self, problems.values())
         decisions = self._session.validator.decide(list(problems.values()))
+        for language in {problem.language for problem in problems.values()}:
+            self._session.packages.prepare(language)
 
         programs: dict[int, ProgramToJudge] = {}
         for (index, problem), decision in zip(problems.items(), decisions, strict=True):

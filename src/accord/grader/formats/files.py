@@ -17,6 +17,7 @@ from accord.grader.guest.sql_runner import DATABASE_PATH
 from accord.grader.options import ReadOptions
 from accord.grader.tasks.contents import ContentStore
 from accord.grader.tasks.files import MAX_COPIED_BYTES, RowFile, RowFiles
+from accord.grader.tasks.packages import find_packages
 
 _MAX_FILES = 240
 """A task has at most 256, and Accord adds some of its own."""
@@ -130,13 +131,18 @@ def _read_file(name: str, value: Any, store: ContentStore, options: ReadOptions)
             except ValueError as error:
                 raise DataError(f"Its file {name} is not valid base64: {error}.") from error
         case {"path": str() | os.PathLike() as path, **others} if not others:
-            return _read_local_file(_find_path(os.fspath(path), options), store)
+            return _read_local_file(name, _find_path(os.fspath(path), options), store)
         case _:
             raise DataError(f"Its file {name} must be {_FORMS}.")
-    return RowFile(store.add_shared(data), is_large=len(data) > MAX_COPIED_BYTES)
+    return _add_file(name, data, store)
 
 
-def _read_local_file(path: Path, store: ContentStore) -> RowFile:
+def _add_file(name: str, data: bytes, store: ContentStore) -> RowFile:
+    packages = find_packages(data.decode("latin-1")) if name.endswith(".py") else frozenset()
+    return RowFile(store.add_shared(data), len(data) > MAX_COPIED_BYTES, tuple(sorted(packages)))
+
+
+def _read_local_file(name: str, path: Path, store: ContentStore) -> RowFile:
     try:
         file = path.open("rb")
     except OSError as error:
@@ -144,7 +150,7 @@ def _read_local_file(path: Path, store: ContentStore) -> RowFile:
     with file:
         if os.fstat(file.fileno()).st_size > MAX_COPIED_BYTES:
             return RowFile(store.add_file(file), is_large=True)
-        return RowFile(store.add_shared(file.read()), is_large=False)
+        return _add_file(name, file.read(), store)
 
 
 def _find_path(name: str, options: ReadOptions) -> Path:
