@@ -6,6 +6,7 @@ import json
 import re
 import sqlite3
 from contextlib import closing
+from typing import Any
 
 import pytest
 
@@ -178,7 +179,7 @@ def test_the_guide_compares_rows_as_bird_does(server, monkeypatch, tmp_path, pad
     create_database(tmp_path / "dev_databases/people/people.sqlite", padding_bytes)
     monkeypatch.setenv("ACCORD_URL", server.url)
     monkeypatch.chdir(tmp_path)
-    names: dict = {}
+    names: dict[str, Any] = {}
     exec(list_guide_blocks("Text-to-SQL")[0], names)  # noqa: S102 - our own guide
 
     values = {

@@ -83,7 +83,12 @@ def test_every_form_of_a_file_gives_the_same_problem(tmp_path):
 def test_a_large_file_is_uploaded_once_for_all_rows(tmp_path):
     (tmp_path / "db").write_text(LARGE)
     uploads = []
-    store = ContentStore(lambda file: uploads.append(refer(file)) or uploads[-1])
+
+    def upload(file):
+        uploads.append(refer(file))
+        return uploads[-1]
+
+    store = ContentStore(upload)
     for number in range(3):
         read({"tests": f"assert f({number})", "files": {"db": {"path": "db"}}}, tmp_path, store)
     assert len(uploads) == 1
