@@ -308,6 +308,7 @@ class AsyncClient:
     delete_toolchain = _wrap_method(Client.delete_toolchain)
     credit = _wrap_method(Client.credit)
     storage = _wrap_method(Client.storage)
+    download = _wrap_method(Client.download)
     renew_upload = _wrap_method(Client.renew_upload)
     release_uploads = _wrap_method(Client.release_uploads)
     mark_evictable = _wrap_method(Client.mark_evictable)

@@ -107,11 +107,11 @@ def is_valid_untrusted(code: str) -> bool:
 
 
 def find_untrusted_syntax_error(code: str) -> SyntaxError | None:
-    """Return why a model's code does not parse. Code that could keep the parser busy is not parsed."""
+    """Return why a model's code does not compile. Code that could keep the parser busy is not parsed."""
     try:
         if is_cheap_to_parse(code):
             with _ignore_warnings():
-                ast.parse(code)
+                compile(code, "<reply>", "exec", dont_inherit=True)
     except _PARSER_ERRORS as error:
         return error if isinstance(error, SyntaxError) else None
     return None

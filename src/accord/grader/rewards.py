@@ -35,7 +35,7 @@ from accord.grader.tasks.builder import ProgramToJudge
 from accord.grader.tasks.kinds.base import Stage
 from accord.grader.tasks.problem import Problem
 from accord.grader.trials.decisions import Decision, Flaw, find_declared_flaws
-from accord.grader.trials.validator import plan_program, shows_flaw
+from accord.grader.trials.validator import plan_program
 from accord.grader.verdicts.credit import (
     Credit,
     GradedTest,
@@ -50,6 +50,7 @@ from accord.grader.verdicts.runs import RunReader
 _MAX_RESUBMISSIONS = 5
 _MAX_CACHED_ROWS = 4096
 _MAX_REMEMBERED_WARNINGS = 10_000
+_MAX_SOLVED_PROBLEMS = 200_000
 _NO_SANDBOX_REASON = "The server runs programs without a sandbox."
 _BROKEN_ADVICE = (
     "To list all such problems: accord dataset audit FILE. To skip them, pass skip_broken=True."
@@ -160,6 +161,8 @@ class RewardPipeline:
         self._session = Session(runner, options.task, partial_credit=options.partial_credit)
         self._reader = RunReader(runner.client, self._session.builder, reads_public_failures=True)
         self._problems: Memo[Problem] = Memo(_MAX_CACHED_ROWS)
+        self._solved: Memo[bool] = Memo(_MAX_SOLVED_PROBLEMS)
+        """The problems that a reply has passed. Their tests therefore have the files that they need."""
         self._warnings: Memo[None] = Memo(_MAX_REMEMBERED_WARNINGS)
 
     def identify(self, language: str, problem: Problem) -> str:
@@ -240,12 +243,20 @@ class RewardPipeline:
         self, problems: Mapping[int, Problem], results: Mapping[int, Credit]
     ) -> dict[int, Reward]:
         """Skip all replies to each problem that one of them has shown to be broken. Raises BrokenProblem."""
+        for index, credit in results.items():
+            if credit.run.outcome.passed:
+                self._solved.put(problems[index].digest, True)
+
+        def is_solved(problem: Problem) -> bool:
+            return bool(problem.solutions) or self._solved.get(problem.digest, bool)
+
         decisions = {
             problems[index].digest: self._session.validator.reject(
                 problems[index], credit.run.outcome
             )
             for index, credit in results.items()
-            if shows_flaw(problems[index], credit.run.outcome)
+            if credit.run.outcome.is_score_out_of_range
+            or (credit.run.outcome.test_lacks_file and not is_solved(problems[index]))
         }
         return {
             index: self._skip_or_raise(index, self._find_objection(problem, decision))

@@ -215,7 +215,7 @@ class Sandbox(Protocol):
         """
 
     def link(self, path: str, target: str) -> None:
-        """Create a symbolic link as ``write`` creates a file. Raises Invalid for a bad path."""
+        """Create a symbolic link. Raises Invalid for a bad ``path``, as ``write`` does, or that of a file."""
 
     def unpack(
         self, archive: Iterable[bytes], into: str = "", program: ProgramFiles | None = None

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from accord.client import Client
 from accord.grader import BrokenProblem, Grader
 from accord.grader.tasks.files import MAX_COPIED_BYTES
 from tests.e2e.grader.test_grader import grade
@@ -130,6 +131,21 @@ def test_a_test_that_lacks_its_file_is_broken(server, before):
         Grader(server.url).grade({"tests": test}, "def f(): return 7")
 
 
+@pytest.mark.parametrize(
+    "test",
+    [
+        "assert Path(f'{f()}.txt').read_text()",
+        "assert f() == 'a' or f() is None or Path('b.txt').read_text()\nassert f()",
+    ],
+    ids=["it chooses the name", "another reply has passed"],
+)
+def test_a_wrong_reply_cannot_make_its_problem_broken(server, test):
+    row = {"tests": f"from pathlib import Path\n{test}", "test_files": {"a.txt": "1"}}
+    grader = Grader(server.url)
+    replies = ["def f(): return 'b'", "def f(): return 'a'"][:: 1 if "{f()}" in test else -1]
+    assert sorted(grader.grade(row, reply).value or 0 for reply in replies) == [0, 1]
+
+
 def test_a_reply_that_lacks_a_file_only_fails(server):
     reply = "def f(): return open('answer').read()"
     assert Grader(server.url).grade({"tests": "assert f() == 7"}, reply).value == 0
@@ -195,6 +211,15 @@ def test_the_guide_compares_rows_as_bird_does(server, monkeypatch, tmp_path, pad
     assert dict(zip(values, list_values(names["grader"], row, *values), strict=True)) == values
 
 
+def test_a_query_may_sort_more_than_a_file_can_hold(server):
+    query = (
+        "WITH RECURSIVE t (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM t LIMIT 80) "
+        "SELECT count(*) FROM (SELECT DISTINCT randomblob(1000000) FROM t)"
+    )
+    row = {"language": "sql", "tests": [{"input": "", "output": [[80]]}]}
+    assert list_values(Grader(server.url), row, query) == [1]
+
+
 def test_a_query_may_be_expected_to_give_null(server):
     row = {"language": "sql", "tests": [{"input": "", "output": [[None]]}]}
     assert list_values(Grader(server.url), row, "SELECT NULL", "SELECT ''") == [1, 0]
@@ -238,7 +263,6 @@ COMMAND = {
     "test_files": {"check.py": "from lib.add import add\nassert add(1, 2) == 3\nprint('1 passed')"},
     "test_command": "python3 check.py >&2",
     "success_text": "1 passed",
-    "entry_point": "add",
 }
 
 
@@ -284,6 +308,7 @@ def test_a_command_compiles_the_reply(server):
         ("no-such-tool", "has no command no-such-tool"),
         ("python3 check.py && no-such-tool", "has no command no-such-tool"),
         ("for n in $(seq 1); do no-such-tool || true; done", "has no command no-such-tool"),
+        ("python3 check.py && (timeout 9 no-such-tool)  # all", "has no command no-such-tool"),
         ("./run-tests", r"has no command \./run-tests"),
         ("echo 1 passed", "empty program passes"),
     ],
@@ -293,6 +318,24 @@ def test_a_command_that_cannot_judge_is_broken(server, command, message):
         Grader(server.url, allow_unisolated=True).grade(
             COMMAND | {"test_command": command}, "add = 1"
         )
+
+
+def test_the_reply_may_define_the_commands_of_a_script(server):
+    row = {
+        "reply_file": "a.sh",
+        "test_command": 'source a.sh; echo "is $(f)"',
+        "success_text": "is 2",
+    }
+    assert list_values(
+        Grader(server.url, allow_unisolated=True), row, "f() { echo 2; }", "true"
+    ) == [1, 0]
+
+
+@pytest.mark.requires("gcc")
+def test_a_read_only_file_cannot_replace_the_compiled_program(server):
+    with Client(server.url) as client:
+        task = client.run("int main() {}", language="c", read_only_files={"main": "1"})
+    assert "exists already" in task.replicas[-1].message
 
 
 def test_a_command_needs_consent(server):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import shlex
 
+from msgspec.structs import replace
+
 from accord.core.model.languages import language_from_suffix
 from accord.grader import python_source
 from accord.grader.errors import DataError
@@ -12,7 +14,7 @@ from accord.grader.formats.files import read_reply_path
 from accord.grader.formats.limits import add_interpreter_memory, read_limit
 from accord.grader.formats.scripts import list_entry_points
 from accord.grader.formats.sources import ProblemSource
-from accord.grader.replies.extraction import Target, extract_code
+from accord.grader.replies.extraction import Target, extract_code, mentions_main
 from accord.grader.tasks.kinds.base import read_language
 from accord.grader.tasks.kinds.command import CommandTests
 from accord.grader.tasks.script_analysis import read_entry_name
@@ -37,6 +39,9 @@ def read_command(source: ProblemSource) -> CommandTests:
             "tests pass. Otherwise a reply could pass by exiting."
         )
 
+    if row.get("setup"):
+        raise DataError("It has a test_command, which does not use a setup. Put that into a file.")
+
     name = row.get_text("language") or language_from_suffix(reply_path) or source.options.language
     if not name:
         raise DataError(
@@ -48,17 +53,20 @@ def read_command(source: ProblemSource) -> CommandTests:
         script=script.replace("\r\n", "\n"),
         success_text=success_text,
         reply_path=reply_path,
-        target=Target(language=language, names=_list_names(source, language)),
+        target=_describe_target(source, language, reply_path),
         seconds=read_limit(source, "time_limit") or _TIMEOUT_SECONDS,
         memory_bytes=add_interpreter_memory(read_limit(source, "memory_limit")),
     )
 
 
-def _list_names(source: ProblemSource, language: str) -> tuple[str, ...]:
-    """Return what a Python reply defines. That tells its code from an example of how to use it."""
-    if language.partition("@")[0] != "python":
-        return ()
-    if expressions := list_entry_points(source.row):
-        return tuple(map(read_entry_name, expressions))
-    codes = (extract_code(solution, Target()).text for solution in source.solutions)
-    return tuple(sorted(python_source.list_definitions(next(codes, ""))))
+def _describe_target(source: ProblemSource, language: str, reply_path: str) -> Target:
+    """Return what tells a reply's code from an example of how to use it."""
+    target = Target(language=language)
+    solution = extract_code(source.solutions[0], target).text if source.solutions else ""
+    if target.base_language != "python":
+        # Without a solution, a command that needs the reply to be a program usually names it so.
+        return replace(target, has_main=mentions_main(solution or reply_path))
+
+    names = set(map(read_entry_name, list_entry_points(source.row)))
+    names = names or {name for file in source.files.all.values() for name in file.reply_names}
+    return replace(target, names=tuple(sorted(names or python_source.list_definitions(solution))))

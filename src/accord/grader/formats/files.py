@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import base64
 import os
+import re
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
+
+import msgspec
 
 from accord.client.json_values import encode_text
 from accord.core.lifecycle.admission import check_paths, normalize_path
@@ -18,10 +21,12 @@ from accord.grader.options import ReadOptions
 from accord.grader.tasks.contents import ContentStore
 from accord.grader.tasks.files import MAX_COPIED_BYTES, RowFile, RowFiles
 from accord.grader.tasks.packages import find_packages
+from accord.grader.tasks.script_analysis import list_named_entry_points
 
 _MAX_FILES = 240
 """A task has at most 256, and Accord adds some of its own."""
 _MAX_SHOWN_CHARS = 200
+_CLASS_PATTERN = re.compile(r"^class ", re.MULTILINE)
 _FORMS = 'its text, its bytes, {"base64": …} or {"path": …}'
 
 
@@ -43,7 +48,10 @@ def read_files(row: Row, store: ContentStore, options: ReadOptions) -> RowFiles:
     _check_names([*program, *tests])
 
     def read_all(values: dict[str, Any]) -> dict[str, RowFile]:
-        return {name: _read_file(name, values[name], store, options) for name in sorted(values)}
+        return {
+            name: _read_file(name, values[name], store, options, reply_path)
+            for name in sorted(values)
+        }
 
     return RowFiles(program=read_all(program), tests=read_all(tests))
 
@@ -119,7 +127,9 @@ def _check_names(names: list[str]) -> None:
         raise DataError(f"It has a file {own}, but Accord needs that name. Rename it.")
 
 
-def _read_file(name: str, value: Any, store: ContentStore, options: ReadOptions) -> RowFile:
+def _read_file(
+    name: str, value: Any, store: ContentStore, options: ReadOptions, reply_path: str
+) -> RowFile:
     match _drop_nulls(value):
         case str(text):
             data = encode_text(text)
@@ -131,26 +141,35 @@ def _read_file(name: str, value: Any, store: ContentStore, options: ReadOptions)
             except ValueError as error:
                 raise DataError(f"Its file {name} is not valid base64: {error}.") from error
         case {"path": str() | os.PathLike() as path, **others} if not others:
-            return _read_local_file(name, _find_path(os.fspath(path), options), store)
+            with _open_file(_find_path(os.fspath(path), options)) as file:
+                if os.fstat(file.fileno()).st_size > MAX_COPIED_BYTES:
+                    return RowFile(store.add_file(file), is_large=True)
+                data = file.read()
         case _:
             raise DataError(f"Its file {name} must be {_FORMS}.")
-    return _add_file(name, data, store)
+
+    row_file = RowFile(store.add_shared(data), is_large=len(data) > MAX_COPIED_BYTES)
+    if row_file.is_large or not name.endswith(".py"):
+        return row_file
+    return _describe_module(row_file, data.decode("utf-8-sig", "replace"), reply_path)
 
 
-def _add_file(name: str, data: bytes, store: ContentStore) -> RowFile:
-    packages = find_packages(data.decode("latin-1")) if name.endswith(".py") else frozenset()
-    return RowFile(store.add_shared(data), len(data) > MAX_COPIED_BYTES, tuple(sorted(packages)))
+def _describe_module(file: RowFile, code: str, reply_path: str) -> RowFile:
+    module = reply_path.removesuffix(".py").replace("/", ".")
+    names = list_named_entry_points(code, module) if module and module in code else ()
+    return msgspec.structs.replace(
+        file,
+        packages=tuple(sorted(find_packages(code))),
+        has_classes=bool(_CLASS_PATTERN.search(code)),
+        reply_names=tuple(sorted(names)),
+    )
 
 
-def _read_local_file(name: str, path: Path, store: ContentStore) -> RowFile:
+def _open_file(path: Path) -> IO[bytes]:
     try:
-        file = path.open("rb")
+        return path.open("rb")
     except OSError as error:
         raise DataError(f"It names {path}, which cannot be read: {error.strerror}.") from error
-    with file:
-        if os.fstat(file.fileno()).st_size > MAX_COPIED_BYTES:
-            return RowFile(store.add_file(file), is_large=True)
-        return _add_file(name, file.read(), store)
 
 
 def _find_path(name: str, options: ReadOptions) -> Path:

@@ -290,16 +290,9 @@ def build_stdin_tests(
 
 def _read_sql(source: ProblemSource, pairs: Pairs) -> tuple[SqlSetup, Pairs]:
     """Return how SQL replies run, and the tests with each list of rows as a text. Raises DataError."""
-    are_rows = [
-        isinstance(expected, list | tuple)
-        and all(isinstance(row, list | tuple) for row in expected)
-        for _, expected in pairs
-    ]
-    # An empty list can also stand for no lines.
-    kinds = {
-        is_rows for is_rows, (_, expected) in zip(are_rows, pairs, strict=True) if expected != []
-    }
-    if len(kinds) > 1:
+    _check_sql(source, pairs)
+    are_rows = {isinstance(expected, list | tuple) for _, expected in pairs}
+    if len(are_rows) > 1:
         raise DataError(
             "Some of its outputs are lists of rows, and some are texts. Use one of the two."
         )
@@ -316,6 +309,28 @@ def _read_sql(source: ProblemSource, pairs: Pairs) -> tuple[SqlSetup, Pairs]:
         inputs=source.store.add(inputs), compares_rows=compares_rows, has_database=has_database
     )
     return setup, pairs
+
+
+def _check_sql(source: ProblemSource, pairs: Pairs) -> None:
+    """Raise DataError for a row that seems to mean another database or comparison than it would get."""
+    has_tables = sql_runner.DATABASE_PATH in source.files.program or any(
+        given for given, _ in pairs
+    )
+    if not has_tables and (source.files or source.row.fields.get("db_id")):
+        raise DataError(
+            f"Its queries have no tables. Give it a database. {advise_option('database')}"
+        )
+
+    for _, expected in pairs:
+        value = decode_text(expected)
+        is_list = isinstance(value, list | tuple)
+        if is_list and (
+            value is not expected or not all(isinstance(row, list | tuple) for row in value)
+        ):
+            raise DataError(
+                'Its output must be a text, or a list of rows such as [["Ada", 36]]. To store rows as '
+                "JSON, encode the whole list of tests."
+            )
 
 
 def _build_call_tests(

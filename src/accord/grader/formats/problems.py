@@ -14,7 +14,7 @@ from accord.grader.formats import contests
 from accord.grader.formats.comparisons import parse_compare_option
 from accord.grader.formats.encodings import MAX_PARSED_CHARS, convert, decode_text
 from accord.grader.formats.fields import Row
-from accord.grader.formats.files import read_files, read_reply_path
+from accord.grader.formats.files import is_sql, read_files, read_reply_path
 from accord.grader.formats.interaction import describe_interaction
 from accord.grader.formats.layouts import find_layout
 from accord.grader.formats.pairs import has_outputs
@@ -95,8 +95,8 @@ def read_problem(
 
     if row.get("checker") and not tests.supports_checker:
         raise DataError(
-            "It has a checker, but its tests call a function. Write them as Python code that "
-            "accepts each right answer."
+            "It has a checker, but its tests are not inputs and outputs of a program. Write them "
+            "as code that accepts each right answer."
         )
 
     language, solution_language = _choose_languages(source, tests)
@@ -127,6 +127,12 @@ def _check_files(source: ProblemSource, tests: Tests, language: str) -> None:
     if read_reply_path(source.row) and not tests.names_reply:
         raise DataError(
             "It has a reply_file, which only tests that are code or a command use. Remove it."
+        )
+    if source.row.get("success_text") and source.name != "test_command":
+        raise DataError("It has a success_text, but no test_command. Add that, or remove the text.")
+    if tests.output_name and source.row.get("database") and not is_sql(source.row, source.options):
+        raise DataError(
+            'It has a database, but its language is not sql. Set that, or pass fields={"database": None}.'
         )
     place_files(tests.write_program("", language, RunMode(options=TaskOptions())), source.files.all)
 

@@ -162,6 +162,11 @@ def read_scripts(
             is_declared=bool(declared),
             has_solution=bool(solution),
             own_module=module,
+            class_modules=[
+                path.partition("/")[0].removesuffix(".py")
+                for path, file in files.program.items()
+                if file.has_classes
+            ],
             fixed_files=[
                 *files.tests,
                 *(path for path, file in files.program.items() if file.is_large),

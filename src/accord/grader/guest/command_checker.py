@@ -11,7 +11,8 @@ EXIT_MARKER = "[accord] exit code: "
 MISSING_MARKER = "[accord] missing command: "
 _MAX_QUOTED_CHARS = 300
 _WRONG_ANSWER_EXIT_CODE = 1
-_BROKEN_EXIT_CODE = 3
+_FORMAT_ERROR_EXIT_CODE = 2
+"""The grader takes this verdict for a missing command."""
 
 
 def judge(output: str, success_text: str) -> tuple[int, str]:
@@ -30,7 +31,7 @@ def judge(output: str, success_text: str) -> tuple[int, str]:
         return 0, ""
 
     if name := printed.partition(f"\n{MISSING_MARKER}")[2].partition("\n")[0]:
-        return _BROKEN_EXIT_CODE, f"The server has no command {name[:_MAX_QUOTED_CHARS]}."
+        return _FORMAT_ERROR_EXIT_CODE, f"The server has no command {name[:_MAX_QUOTED_CHARS]}."
 
     message = f"The command exits with {exit_code[:3]}"
     if exit_code == "0":
@@ -48,5 +49,5 @@ def _read(path: str) -> str:
 
 if __name__ == "__main__":
     exit_code, message = judge(*map(_read, sys.argv[2:]))
-    print(message, file=sys.stderr if exit_code == _BROKEN_EXIT_CODE else sys.stdout)
+    sys.stdout.write(message)
     sys.exit(exit_code)

@@ -41,6 +41,8 @@ def _connect(setup: str) -> sqlite3.Connection:
     # An immutable database needs no locks, through which replies could hold each other up.
     uri = f"file:{DATABASE_PATH}?immutable=1" if os.path.exists(DATABASE_PATH) else ":memory:"
     connection = sqlite3.connect(uri, uri=True, isolation_level=None)
+    # A large sort would exceed the limit on a file's size.
+    connection.execute("PRAGMA temp_store = MEMORY")
     connection.executescript(setup)
     return connection
 
@@ -67,6 +69,7 @@ def _format_as_shell(connection: sqlite3.Connection, value: object) -> bytes:
 
 def run_reply(*, compares_rows: bool) -> None:
     """Print the set of rows of the reply's one statement, or else the lines of all its statements."""
+    sys.tracebacklimit = 0  # this file's lines would mean nothing to the model
     connection = _connect(sys.stdin.buffer.read().decode())
     with open(REPLY_PATH, encoding="utf-8", newline="") as file:
         reply = file.read()

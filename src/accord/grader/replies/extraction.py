@@ -49,6 +49,8 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     """The functions or classes that the code must define. Without any, it reads its input."""
     prompt: str = ""
     """Code that a reply may continue."""
+    has_main: bool = True
+    """False for a library, beside which a block with a ``main`` is an example. Not for Python."""
 
     @property
     def base_language(self) -> str:
@@ -178,13 +180,17 @@ def _choose_other_code(answer: Answer, target: Target) -> Code | None:
     code = _choose_last(
         [Code(block.code, is_fenced=True) for block in tagged or blocks] or [Code(answer.start)],
         target,
-        lambda code: (bool(_MAIN_PATTERN.search(code.text)), _rate(code.text, target)),
+        lambda code: (mentions_main(code.text) == target.has_main, _rate(code.text, target)),
     )
     if tagged or not target.is_whole_program:
         return code
     return (
         _refuse_other_language([Block(tag_by_code.get(code.text, ""), code.text)], target) or code
     )
+
+
+def mentions_main(code: str) -> bool:
+    return bool(_MAIN_PATTERN.search(code))
 
 
 class _Relevance(enum.IntEnum):

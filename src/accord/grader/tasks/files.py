@@ -21,6 +21,10 @@ class RowFile(msgspec.Struct, frozen=True):
     is_large: bool
     packages: tuple[str, ...] = ()
     """Those of the packages that the grader provides which it may import."""
+    has_classes: bool = False
+    """True for a Python module that defines any."""
+    reply_names: tuple[str, ...] = ()
+    """What a Python module takes from the reply's."""
 
 
 FileTree = Mapping[str, RowFile]

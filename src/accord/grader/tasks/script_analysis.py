@@ -163,11 +163,13 @@ def find_needs(
     has_solution: bool,
     own_module: str = "",
     fixed_files: Collection[str] = (),
+    class_modules: Collection[str] = (),
 ) -> Needs:
     """Return what a test needs.
 
     ``is_declared`` says whether the row names the entry points, and ``own_module`` is the name that it gives
-    the program. ``fixed_files`` are the paths of its files that the program cannot change.
+    the program. ``fixed_files`` are the paths of its files that the program cannot change, and
+    ``class_modules`` those of the program's other modules that define classes.
     """
     usage = ProgramUsage(python_source.parse(test), entry_points)
 
@@ -177,6 +179,9 @@ def find_needs(
             "The problem names no entry point, so a sample could replace a helper among "
             f"{', '.join(entry_points)}."
         )
+    elif not has_solution and (shared := list_foreign_imports([test]).intersection(class_modules)):
+        # Each sandbox has its own copy, so the test could not catch their errors, for example.
+        obstacle = f"The test shares the classes of {min(shared)}, and there is no solution to try that with."
     elif not has_solution:
         imports = _find_imports(test, own_code, entry_points)
         obstacle = _find_obstacle(usage, imports, fixed_files)

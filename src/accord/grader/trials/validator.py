@@ -47,11 +47,6 @@ def find_fixed_isolation(problem: Problem) -> TestIsolation | None:
     return problem.tests.fixed_isolation or (None if problem.solutions else _STRICT_ISOLATION)
 
 
-def shows_flaw(problem: Problem, outcome: SampleResult) -> bool:
-    """Return whether a reply's outcome shows that its problem is broken, which the trials have missed."""
-    return outcome.is_score_out_of_range or (outcome.test_lacks_file and not problem.solutions)
-
-
 def plan_program(
     problem: Problem, decision: Decision, code: Code, name: str, language: str = ""
 ) -> ProgramToJudge:
@@ -92,7 +87,7 @@ class ProblemValidator:
         return [decisions[problem.digest] for problem in problems]
 
     def reject(self, problem: Problem, outcome: SampleResult) -> Decision:
-        """Return and remember that a problem is broken, as ``shows_flaw`` has found."""
+        """Return and remember that a problem is broken, because of a reply's score or a missing file."""
         decision = (
             _reject_score(outcome) if outcome.is_score_out_of_range else _reject_file(outcome)
         )
@@ -397,7 +392,8 @@ def _correct_by_empty_program(
     if outcome.passed:
         subject = "A function that does nothing" if program.code.text else "An empty program"
         return replace(decision, flaw=Flaw.EMPTY_PASSES, reason=f"{subject} passes its tests.")
-    if outcome.is_bad_input or outcome.kills_executors:
+    is_broken = outcome.verdict and outcome.verdict == program.problem.tests.broken_verdict
+    if is_broken or outcome.is_bad_input or outcome.kills_executors:
         return _cannot_run(outcome.reason)
     if outcome.test_lacks_file and not program.problem.solutions:
         return _reject_file(outcome)

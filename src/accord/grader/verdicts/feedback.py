@@ -26,6 +26,8 @@ _MAX_COMPILER_CHARS = 4000
 _MAX_ERROR_LINE_CHARS = 300
 _MAX_MESSAGE_CHARS = 800
 _NEWLINE_PATTERN = re.compile(r"\r\n?|\n")
+_DEFINITION_PATTERN = re.compile(r"^(?:def|class|async def) ", re.MULTILINE)
+_WORD_PATTERN = re.compile(r"\w+")
 _LINE_PATTERN = re.compile(r"\bline (\d{1,9})\b")
 _ERROR_LINE_PATTERN = re.compile(r"\berror\b(?:\[\w+]| \w+)?:|undefined reference", re.IGNORECASE)
 
@@ -72,6 +74,8 @@ def write_feedback(run: Run) -> str:
         return _UNSUPPORTED_MESSAGE
     if outcome.has_load_error and run.cases and run.cases[0].score < 1:  # no test has run before
         return shorten(outcome.reason)
+    if name := _find_missing_name(run):
+        return f"The program does not define {name}."
     if run.public_failure:
         tests = run.program.problem.tests
         has_checker = bool(tests.leniency and tests.leniency.has_checker)
@@ -110,6 +114,20 @@ def _find_syntax_error(run: Run) -> str | None:
     return shorten(
         f"{type(error).__name__}{place}: {message}\n{(error.text or '').rstrip()}".rstrip()
     )
+
+
+def _find_missing_name(run: Run) -> str:
+    """Return a name that the code lacks, although its import shows none missing: a prompt has a stub."""
+    code = run.program.code.text
+    if (
+        run.outcome.points
+        or python_source.is_indented(code)
+        or not _DEFINITION_PATTERN.search(code)
+    ):
+        return ""
+    names = run.program.problem.tests.list_required_names()
+    words = set(_WORD_PATTERN.findall(code)) if names else set()
+    return next((name for name in names if name not in words and name[0] != "_"), "")
 
 
 def _describe_public_failure(failure: PublicFailure, *, has_checker: bool) -> str:

@@ -68,10 +68,14 @@ class SafeDirectory:
             os.close(parent_fd)
 
     def create_link(self, parts: list[bytes], target: bytes) -> None:
-        """Create a symbolic link, replacing any existing file. Raises BadPath."""
+        """Create a symbolic link, which may replace only another link. Raises BadPath."""
         parent_fd = self._open_dir(parts[:-1], create=True)
         try:
-            _unlink_if_exists(parts[-1], parent_fd)
+            os.symlink(target, parts[-1], dir_fd=parent_fd)
+        except FileExistsError:
+            if not stat.S_ISLNK(os.lstat(parts[-1], dir_fd=parent_fd).st_mode):
+                raise BadPath("exists already") from None
+            os.unlink(parts[-1], dir_fd=parent_fd)
             os.symlink(target, parts[-1], dir_fd=parent_fd)
         finally:
             os.close(parent_fd)

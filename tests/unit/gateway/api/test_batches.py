@@ -757,11 +757,11 @@ def test_batches_are_listed_newest_first_and_filtered(site: Site) -> None:
 
 def test_the_tasks_of_a_batch_are_listed_as_all_tasks_are(site: Site) -> None:
     batch = submit(site, tasks=[echo(n) for n in range(3)])
-    site.submit()
     for seconds in (2.0, 3.0, 1.0):
         job = site.executor.take()
         site.pass_time(seconds)
         site.executor.finish(job, make_result(execute=StepResult(exit_code=0, wall_time=seconds)))
+    site.submit()
     path = batch["links"]["tasks"]
     slow = expect_json(site.get(f"{path}?order=slowest"), 200)["items"]
     assert [item["name"] for item in slow] == ["t1", "t0", "t2"]

@@ -123,6 +123,13 @@ def test_a_large_file_is_uploaded_once_for_all_rows(tmp_path):
         (COMMAND | {"reply_file": "a.unknown"}, "Add a field language"),
         (SQL | {"tests": [*SQL["tests"], {"input": "", "output": "1"}]}, "some are texts"),
         (SQL | {"tests": [{"input": "", "output": [[[1]]]}]}, "may only have numbers"),
+        (SQL | {"tests": [{"input": "", "output": ["Ada", "Bo"]}]}, "list of rows"),
+        (SQL | {"tests": [{"input": "", "output": '[["Ada"]]'}]}, "list of rows"),
+        (SQL | {"db_id": "people"}, "no tables"),
+        (SQL | {"files": {"people.sqlite": b"1"}}, "no tables"),
+        (STDIN | {"database": "people.sqlite"}, "not sql"),
+        (STDIN | {"success_text": "ok"}, "no test_command"),
+        (COMMAND | {"setup": "import os"}, "does not use a setup"),
         (SQL | {"language": "sql@3.40"}, "Leave the version out"),
     ],
 )
@@ -174,6 +181,33 @@ def test_plain_assertions_get_no_copies_so_that_their_tester_can_stay():
 def test_without_a_solution_a_test_may_open_only_what_the_program_cannot_change(field, is_isolated):
     problem = make_problem({"tests": "assert f() == open('a').read()", field: {"a": "1"}})
     assert (problem.tests.fixed_isolation is None) == is_isolated
+
+
+def test_without_a_solution_a_test_cannot_share_the_classes_of_a_helper():
+    test = "import helper\nassert f() == helper.A"
+    rows = ({"tests": test, "files": {"helper.py": code}} for code in ("A = 1", "class A: ..."))
+    assert [make_problem(row).tests.fixed_isolation is None for row in rows] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("fields", "code", "example"),
+    [
+        ({}, "int f() { return 1; }", "int main() { return f(); }"),
+        ({"reply_file": "main.c"}, "int main() { return 0; }", "int g() { return 2; }"),
+        ({"solution": "int main() {}"}, "int main() { return 0; }", "int g() { return 2; }"),
+        (
+            {"reply_file": "m.py", "test_files": {"t.py": "import m\nassert m.f()"}},
+            "def f(): return 1",
+            "from m import f\nprint(f())",
+        ),
+    ],
+)
+def test_an_example_does_not_replace_the_code_for_a_command(fields, code, example):
+    problem = make_problem(COMMAND | fields)
+    reply = (
+        f"```{problem.language}\n{code}\n```\nFor example:\n```{problem.language}\n{example}\n```"
+    )
+    assert problem.tests.extract_code(reply, problem.language).text == f"{code}\n"
 
 
 def test_results_have_one_text_exactly_if_their_sets_of_rows_are_equal():

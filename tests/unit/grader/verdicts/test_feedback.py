@@ -152,3 +152,25 @@ def test_an_import_error_is_shown_only_before_any_test_has_run(passed, expected)
     row = {"tests": [{"test": "assert f(1)"}, {"test": "assert f(2)"}]}
     run = summarize(row, "runtime_error", score=passed, feedback="Oops.", feedback_check="load")
     assert write_feedback(run) == expected
+
+
+@pytest.mark.parametrize(
+    ("fields", "code", "expected"),
+    [
+        ({"entry_point": "add"}, "def plus(a): return 1", "The program does not define add."),
+        ({"entry_point": "add"}, "    return 2", "A hidden test fails: runtime error."),
+        ({"entry_point": "add"}, "def add(a): return 2", "A hidden test fails: runtime error."),
+        ({"entry_point": "add"}, "def add(a): ...\nreturn 2", "line 2: 'return' outside function"),
+        (
+            {"entry_point": "Solution().add", "prompt": None},
+            "class Solution:\n    def plus(self, a): ...",
+            "The program does not define add.",
+        ),
+    ],
+)
+def test_what_the_code_alone_shows_is_named(fields, code, expected):
+    row = {
+        "test": "def check(f): assert f(1) == 1",
+        "prompt": 'def add(a):\n    """Add."""\n',
+    } | fields
+    assert expected in write_feedback(summarize(row, "runtime_error", code))

@@ -14,7 +14,7 @@ import msgspec
 
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, parse_language
-from accord.core.model.result import MAX_REASON_CHARS, TestIsolation
+from accord.core.model.result import MAX_REASON_CHARS, TestIsolation, Verdict
 from accord.grader.errors import DataError
 from accord.grader.options import TaskOptions
 from accord.grader.replies.extraction import Code
@@ -105,6 +105,8 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
     supports_checker: ClassVar[bool] = False
     names_reply: ClassVar[bool] = False
     """True if a row can choose the name of the reply's file."""
+    broken_verdict: ClassVar[Verdict | None] = None
+    """The verdict by which they say that they cannot run on this server."""
     has_base_inputs: ClassVar[bool] = False
     """True if their first test case has a score of its own, as in EvalPlus."""
     starts_with_smallest: ClassVar[bool] = False
@@ -186,6 +188,10 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
         return range(self.count_cases())
 
     # -- failures ----------------------------------------------------------------------------
+
+    def list_required_names(self) -> Sequence[str]:
+        """Return the functions and methods without which no code can pass, unless it continues a prompt."""
+        return ()
 
     def get_quoted_input(self, case_index: int) -> str | None:
         """Return the start of a test case's input, unless the server's feedback names it already."""

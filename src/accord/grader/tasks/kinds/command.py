@@ -9,7 +9,7 @@ from typing import ClassVar
 
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import DEFAULT_COMPILE_LIMITS, DEFAULT_MAX_LIMITS, MIB
-from accord.core.model.result import TestIsolation
+from accord.core.model.result import TestIsolation, Verdict
 from accord.grader.guest.command_checker import EXIT_MARKER, MISSING_MARKER
 from accord.grader.replies.extraction import Code, Target, extract_code
 from accord.grader.replies.messages import Reply
@@ -26,21 +26,28 @@ from accord.grader.tasks.kinds.base import (
 
 _DISK_BYTES = 1024 * MIB
 """Cargo and Gradle write more than the usual limit."""
-_RUN_SCRIPT = f"""\
+_WATCH_SCRIPT = f"""\
 exec 9>&1
 command_not_found_handle() {{ printf '\\n%s%s\\n' '{MISSING_MARKER}' "$1" >&9; return 127; }}
 for name in "${{@:2}}"; do command -v -- "$name" >/dev/null || command_not_found_handle "$name"; done
+"""
+"""Reports those of its further arguments that are not commands, and any other that the script lacks."""
+_RUN_SCRIPT = f"""\
 (script=$1; set --; eval "$script") 2>&1
 printf '\\n%s%s\\n' '{EXIT_MARKER}' $?
 """
-"""Runs the script in its first argument, and then prints what ``guest/command_checker.py`` needs.
-
-It reports those of the further arguments that are not commands, and any other that the script itself lacks.
-"""
-_SEPARATORS = frozenset(("&&", "||", ";", "|"))
-_UNPREDICTABLE_PATTERN = re.compile(r"[`(){}#\\]|<<|PATH\b|(?:^|\s)(?:\.|source|eval|alias|case)\s")
-"""With any of these, a script's words do not show which commands it needs."""
-_NAME_PATTERN = re.compile(r"[\w./+-]+")
+"""Runs the script in its first argument, and then prints what ``guest/command_checker.py`` needs."""
+_OWN_COMMANDS_PATTERN = re.compile(
+    r"\bPATH\+?=|(?:^|[;&|(])\s*(?:\.|source|eval|alias)\s", re.MULTILINE
+)
+"""With any of these, the reply may be what defines a command."""
+_COMPLEX_PATTERN = re.compile(r"<<|\(\(|\[\[|\(\s*\)|`|\b(?:case|function)\s")
+"""With any of these, a word at the start of a line or in parentheses need not be a command."""
+_PREFIX_PATTERN = re.compile(
+    r"if|then|elif|else|while|until|do|time|timeout|env|[!{]|[\d.]+[smh]?|\w+=.*"
+)
+"""The words that may precede the name of a command."""
+_NAME_PATTERN = re.compile(r"\w[\w./+-]*|\.?/[\w./+-]+")
 
 
 class CommandTests(Tests, frozen=True, kw_only=True):
@@ -48,6 +55,7 @@ class CommandTests(Tests, frozen=True, kw_only=True):
 
     is_never_isolated: ClassVar[bool] = True
     names_reply: ClassVar[bool] = True
+    broken_verdict: ClassVar[Verdict | None] = Verdict.FORMAT_ERROR
 
     script: str
     success_text: str
@@ -88,8 +96,14 @@ class CommandTests(Tests, frozen=True, kw_only=True):
 
     def build_suite(self, mode: RunMode, store: ContentStore) -> Fields:
         checker = {"main.py": store.add_shared(read_guest_file("command_checker.py"))}
+        step = {"command": _RUN_SCRIPT, "args": [self.script]}
+        if not _OWN_COMMANDS_PATTERN.search(self.script):
+            step = {
+                "command": _WATCH_SCRIPT + _RUN_SCRIPT,
+                "args": [self.script, *list_commands(self.script)],
+            }
         return {
-            "execute": {"command": _RUN_SCRIPT, "args": [self.script, *list_commands(self.script)]},
+            "execute": step,
             "expected": {
                 "type": "program",
                 "language": "python",
@@ -117,28 +131,42 @@ class CommandTests(Tests, frozen=True, kw_only=True):
 
 
 def list_commands(script: str) -> list[str]:
-    """Return the commands that a plain script needs, even those that an empty reply does not reach.
+    r"""Return the commands that a script's words show, even those that an empty reply does not reach.
 
-    A path counts only as the first command, because an earlier one may create it.
+    A path counts only as the first word, because an earlier command may create it.
 
-    >>> list_commands("./configure && CC=gcc make >log 2>&1 && ./main | grep 'a; b'")
+    >>> list_commands("./configure && (CC=gcc timeout 9 make >log 2>&1) # build\n./main | grep 'a; b'")
     ['./configure', 'make', 'grep']
-    >>> list_commands("source env.sh; build")
-    []
+    >>> list_commands("names=(a b); for n in c d; do test $n; done"), list_commands("f() { g; }; f")
+    (['for', 'test', 'done'], [])
     """
-    if _UNPREDICTABLE_PATTERN.search(script):
+    if _COMPLEX_PATTERN.search(script):
         return []
-    lexer = shlex.shlex(script.replace("\n", " ; "), posix=False, punctuation_chars=True)
-    lexer.whitespace_split = True
     try:
-        words = list(lexer)
-    except ValueError:  # bash reports the open quote
+        words = [
+            word
+            for line in script.replace("\\\n", " ").split("\n")
+            for word in (*_split(line), ";")
+        ]
+    except ValueError:  # a quote has several lines
         return []
 
     names = []
     is_start = True
     for position, word in enumerate(words):
-        if is_start and _NAME_PATTERN.fullmatch(word) and ("/" not in word or not position):
-            names.append(word)
-        is_start = word in _SEPARATORS or (is_start and "=" in word)
+        if is_start and _PREFIX_PATTERN.fullmatch(word):
+            is_start = not word.endswith("=")  # an array may follow
+        elif word.strip("(;|&"):
+            if is_start and _NAME_PATTERN.fullmatch(word) and ("/" not in word or not position):
+                names.append(word)
+            is_start = word.lstrip(")") in (";", "|", "&&", "||")
+        else:
+            is_start = is_start or word != "("
     return list(dict.fromkeys(names))
+
+
+def _split(line: str) -> list[str]:
+    """Return the words and operators of a line, without its comment. Raises ValueError."""
+    lexer = shlex.shlex(line, posix=False, punctuation_chars=True)
+    lexer.whitespace_split = True
+    return list(lexer)

@@ -106,6 +106,9 @@ class EvalPlusTests(FunctionTests, frozen=True, kw_only=True):
     def fixed_isolation(self) -> None:
         return None
 
+    def list_required_names(self) -> Sequence[str]:
+        return (self.function,)
+
     def write_constant_program(self) -> str:
         return self.canonical_solution + _REPEAT_FIRST_RESULT.format(name=self.function)
 

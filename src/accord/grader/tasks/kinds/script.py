@@ -96,6 +96,12 @@ class ScriptTests(FunctionTests, frozen=True, kw_only=True):
         """Return the positions of the parts: the public ones first, and then by size."""
         return sorted(order_parts(parts), key=lambda n: parts[n].script >= self.public_count)
 
+    def list_required_names(self) -> Sequence[str]:
+        names = self.scaffold.entry_points
+        if len(names) != 1 or self.needs.obstacle:
+            return ()
+        return (*names, *self.needs.interface) if names == ("Solution",) else names
+
     def find_public_test(self, case_index: int, failed_line: int) -> PublicTest | None:
         return PUBLIC_CODE if case_index < self.public_count else None
 

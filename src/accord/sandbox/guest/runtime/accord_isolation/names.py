@@ -97,7 +97,8 @@ class ProgramImporter:
         if module not in self.exports:
             is_only = list(self._modules) == [module]
             options = is_only, is_script, self._connection.write_back
-            is_first, self._has_requested = not self._has_requested, True
+            is_first = not self._has_requested
+            self._has_requested = True
             try:
                 reply, *names = self._connection.request(
                     "import", module, self._entry_points, *options

@@ -38,7 +38,7 @@ _MAX_KEPT_SCRIPTS = 64
 """A trainer sends several replies to each problem, so compiled tests are kept."""
 _MAX_OUTPUT_BYTES = 64 << 10
 """After more output, the executor must see the file, which may have filled the disk."""
-_USUAL_STATUSES = ("passed", "skipped", "failed", "assertion_failed")
+_USUAL_STATUSES = ("passed", "skipped", "failed", "assertion_failed", "load_failed")
 _LIVE_TYPES = frozenset((FunctionType, GeneratorType, ProgramConnection))
 """If no such object of a test is left, none of its code can run again."""
 

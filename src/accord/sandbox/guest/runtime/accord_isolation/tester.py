@@ -151,7 +151,7 @@ class IsolatedRun:
             self._options, script, error, is_from_program=is_program_error(error)
         )
         if error and report["status"] == "failed":
-            report.update(self._classify_failure(error))
+            report.update(self._classify_failure(script, error))
         if self._options.mode == "strict" and connection.failure and connection.refused_name:
             report["message"] += f" Or add {connection.refused_name} to the test's interface."
         report["has_withheld_changes"] = connection.has_withheld_changes
@@ -163,7 +163,7 @@ class IsolatedRun:
             report["entry_points"] = sorted({name for module in modules for name in module.replies})
         return report
 
-    def _classify_failure(self, error: BaseException) -> Report:
+    def _classify_failure(self, script: Script, error: BaseException) -> Report:
         """Return the fields of a report that tell a program that did not load, or a test without its file."""
         if self._importer.load_error:
             return {"status": "load_failed", "message": self._importer.load_error}
@@ -171,7 +171,7 @@ class IsolatedRun:
         cause = error.__cause__ if isinstance(error, SuiteFailure) else error
         if is_program_error(cause):
             return {}
-        if isinstance(cause, FileNotFoundError):
+        if isinstance(cause, FileNotFoundError) and _names_file(script, cause):
             return {"status": "missing_file"}
         name = self._importer.missing_entry_point
         if name and isinstance(cause, (AttributeError, ImportError, NameError)):
@@ -348,6 +348,19 @@ class _PlainRun:
         if not self._work_dir.has_file(path):
             return path.startswith("<") and not path.startswith((TEST_FILE_NAME, "<frozen "))
         return path.rpartition(f"{self._work_dir.path}/")[2] not in self._options.test_modules
+
+
+def _names_file(script: Script, error: FileNotFoundError) -> bool:
+    """Return whether a test's source names a missing file. Otherwise the program may have chosen it."""
+    quoted = str(error).split("'")[1::2]  # h5py has the path only in its message
+    names = (
+        os.path.basename(str(path)) for path in ([error.filename] if error.filename else quoted)
+    )
+    return any(
+        os.fsencode(f"{start}{name}{end}") in script.source
+        for name in names
+        for start, end in ("''", '""', "/'", '/"')
+    )
 
 
 def _list_implied_entry_points(script: Script) -> list[str]:
