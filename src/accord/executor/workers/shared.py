@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
+from cachetools import LRUCache
 
 from accord.core.model.errors import SandboxError
 from accord.core.model.ids import Digest, TaskId
@@ -40,6 +41,7 @@ if TYPE_CHECKING:  # slow to import, and only autograders need them
     from accord.sandbox.container.id_ranges import IdRange
     from accord.sandbox.container.runtime import Runtime
 
+_MAX_VERIFIED_ITEMS = 4096
 FETCHING_CALLS = ("acquire_environment", "acquire_container_image", "cache_input", "read_blob")
 """The calls that may take minutes, because they download or unpack files."""
 
@@ -200,6 +202,7 @@ class ExecutorLink:
         self._send_lock = threading.Lock()
         self._call_lock = threading.RLock()
         self._used_items: dict[str, None] = {}
+        self._verified_items: LRUCache[tuple[str, int], bool] = LRUCache(_MAX_VERIFIED_ITEMS)
 
     def send(self, message: object) -> None:
         with self._send_lock:
@@ -258,7 +261,12 @@ class ExecutorLink:
         self._call("mark_verified", name, modified_ns)
 
     def is_verified(self, name: str, modified_ns: int) -> bool:
-        return bool(self._call("is_verified", name, modified_ns))
+        # Asking takes a noticeable part of a short task, and a positive answer does not change.
+        key = name, modified_ns
+        with self._call_lock:
+            if not self._verified_items.get(key):
+                self._verified_items[key] = self._call("is_verified", name, modified_ns)
+            return self._verified_items[key]
 
     @contextmanager
     def join(self, name: str, stop: threading.Event) -> Iterator[SharedCall]:  # noqa: ARG002 - see the class

@@ -786,6 +786,28 @@ static int write_file(int connection, int directory, size_t size)
     return 1;
 }
 
+/* Creates a new symbolic link in the working directory. Returns 0 as ``write_file`` does. */
+static int create_link(int connection, int directory, size_t size)
+{
+    int none[MAX_FDS];
+    size_t length, name = 4 + 4 + 4 + 4;
+    char path[NAME_MAX + 1] = {0};
+    unsigned char head[1024] = {0};
+    if (size >= sizeof head || recv(connection, head, size, MSG_PEEK) != (ssize_t)size)
+        return 0;
+    length = read_u32(head + name - 4);
+    if (!length || length > NAME_MAX || name + length + 4 > size)
+        return 0;
+    memcpy(path, head + name, length);
+    if (strlen(path) != length || strchr(path, '/'))
+        return 0;
+    if (symlinkat((char *)head + name + length + 4, directory, path))
+        return 0;
+    receive_frame(connection, size, none);
+    send_outcome(connection, 0);
+    return 1;
+}
+
 /* The header of an entry of a snapshot (see snapshot.py). Its name and content follow. */
 struct __attribute__((packed)) entry {
     uint16_t mode, name_length;
@@ -960,6 +982,8 @@ int serve(int connection, int work, int tmp, int shm, int child, int may_fork)
         } else if ((size = peek_frame(connection, "run")))
             run_program(connection, roots, size);
         else if ((size = peek_frame(connection, "write")) && write_file(connection, work, size))
+            continue;
+        else if ((size = peek_frame(connection, "link")) && create_link(connection, work, size))
             continue;
         else if ((size = peek_frame(connection, "restore")) && restore_snapshot(connection, work, size))
             continue;
