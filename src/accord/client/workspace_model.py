@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import dataclasses
+import re
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 from typing import Any, Literal, NamedTuple
@@ -14,6 +15,11 @@ from accord.client.model import ApiModel
 LossCause = Literal["workspace", "infrastructure", "unknown"]
 StreamName = Literal["stdout", "stderr", "terminal"]
 SignalScope = Literal["process", "group", "workspace"]
+IDLE_LOOP_PATTERN = re.compile(
+    r"while (true|:) ?; ?do sleep (inf|infinity|[\d.]+[smhd]?) ?; ?done;?"
+    r"|(?P<trap>trap 'exit 0' TERM; )while :; do sleep \d+ & wait \$!; done"
+)
+"""The scripts for ``sh -c`` that count as an idle command, although they have a child."""
 _SIGNAL_EXIT_BASE = 128
 
 

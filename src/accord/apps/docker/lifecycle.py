@@ -11,18 +11,19 @@ from collections.abc import Collection
 import msgspec
 
 from accord.apps.docker.config import parse_signal
-from accord.client.workspace_model import End
+from accord.client.workspace_model import IDLE_LOOP_PATTERN, End
 
 SIGKILL = parse_signal("KILL")
+_SIGTERM = parse_signal("TERM")
 KILLED_EXIT_CODE = End(signal=SIGKILL).shell_exit_code
 DAEMON_ERROR_EXIT_CODE = 125
 """What ``docker run`` exits with if the daemon fails."""
+PROFILE_VARIABLES = ("ENV", "BASH_ENV")
 _CRASH_SIGNALS = frozenset(map(parse_signal, ("ILL", "TRAP", "ABRT", "BUS", "FPE", "SEGV", "SYS")))
 _DIRECTORY = r"([\w/.-]*/)?"
 _SLEEP = r"sleep (inf|infinity|[\d.]+[smhd]?)"
 _WAITING_PATTERN = re.compile(rf"{_DIRECTORY}({_SLEEP}|tail -[fF] /dev/null|cat|node)")
 _PYTHON_PATTERN = re.compile(rf"{_DIRECTORY}python[\d.]*")
-_LOOP_PATTERN = re.compile(rf"while (true|:) ?; ?do {_SLEEP} ?; ?done;?")
 _SHELLS = ("sh", "ash", "bash", "dash")
 _SHELL_PATTERN = re.compile(rf"{_DIRECTORY}({'|'.join(_SHELLS)})")
 _SHELL_OPTION_PATTERN = re.compile(r"-[il]+|--login|--noprofile|--norc")
@@ -96,10 +97,20 @@ class IdleCommand(msgspec.Struct, frozen=True):
     argv: tuple[str, ...]
     restart_argv: tuple[str, ...]
     """It reads no profile, which an agent may have edited."""
+    has_trap: bool = False
+    """True if it handles SIGTERM, and so gets that signal even as pid 1."""
 
-    @property
-    def is_shell(self) -> bool:
-        return posixpath.basename(self.argv[0]) in _SHELLS
+    def predict_exit_code(self, stop_signal: int, *, has_init: bool) -> int:
+        """Return its exit code after ``docker stop``, which kills a pid 1 that has no handler."""
+        if self.has_trap and stop_signal == _SIGTERM:
+            return 0
+        return End(signal=stop_signal).shell_exit_code if has_init else KILLED_EXIT_CODE
+
+    def may_read_profile(self, variables: Collection[str]) -> bool:
+        """Return whether its first start can run more than a restart does, given its variables' names."""
+        is_shell = posixpath.basename(self.argv[0]) in _SHELLS
+        names_profile = any(name in variables for name in PROFILE_VARIABLES)
+        return is_shell and (self.argv != self.restart_argv or names_profile)
 
 
 def find_idle_command(argv: tuple[str, ...]) -> IdleCommand | None:
@@ -119,8 +130,11 @@ def find_idle_command(argv: tuple[str, ...]) -> IdleCommand | None:
     *options, script = arguments
     if "c" not in "".join(options) or not all(map(_SCRIPT_OPTION_PATTERN.fullmatch, options)):
         return None
-    if _LOOP_PATTERN.fullmatch(script):
-        return IdleCommand(argv, (program, "-c", script))
+    if loop := IDLE_LOOP_PATTERN.fullmatch(script):
+        # An executor knows a loop only in this form, in which no profile can be running.
+        plain = (program, "-c", script)
+        first = argv if argv == plain else (program, *options, f"exec {shlex.join(plain)}")
+        return IdleCommand(first, plain, has_trap=bool(loop["trap"]))
 
     inner = find_idle_command((*script.removeprefix("exec ").split(" "),))
     if inner is None:

@@ -122,3 +122,36 @@ def test_a_command_that_only_waits_can_be_replaced_without_a_profile(command, re
 )
 def test_any_other_command_has_state(command):
     assert find_idle_command((*shlex.split(command),)) is None
+
+
+@pytest.mark.parametrize(
+    ("command", "variables", "expected"),
+    [
+        ("sleep 2h", {"ENV"}, False),
+        ("sh -c 'sleep infinity'", set(), False),
+        ("sh -c 'while :; do sleep 2147483647; done'", set(), False),
+        ("bash -c 'sleep infinity'", {"BASH_ENV"}, True),
+        ("sh -lc 'while :; do sleep 9; done'", set(), True),
+        ("bash", set(), True),
+    ],
+)
+def test_only_some_shells_can_have_read_a_profile(command, variables, expected):
+    idle = find_idle_command((*shlex.split(command),))
+
+    assert idle
+    assert idle.may_read_profile(variables) == expected
+
+
+@pytest.mark.parametrize(
+    ("script", "has_init", "exit_code"),
+    [
+        ("sleep infinity", False, 137),
+        ("sleep infinity", True, 143),
+        ("trap 'exit 0' TERM; while :; do sleep 3600 & wait $!; done", False, 0),
+    ],
+)
+def test_a_stopped_idle_command_has_dockers_exit_code(script, has_init, exit_code):
+    idle = find_idle_command(("sh", "-c", script))
+
+    assert idle
+    assert idle.predict_exit_code(15, has_init=has_init) == exit_code

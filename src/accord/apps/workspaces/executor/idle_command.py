@@ -4,22 +4,29 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from accord.client.workspace_model import IDLE_LOOP_PATTERN
+
 _WAITING_PROGRAMS = ("sleep", "tail", "sh", "ash", "bash", "dash")
+_MAX_COMMAND_LINE_BYTES = 4096
 
 
 def is_only_waiting(agent_pid: int, command_pid: int) -> bool:
     """Return whether a container's only process is its command, and that is blocked.
 
-    A login shell does not wait yet while it runs its profile. ``command_pid`` is the pid in the container.
+    A loop around ``sleep`` may have that child. A login shell does not wait yet while it runs its profile.
+    ``command_pid`` is the pid in the container.
     """
     try:
         children = _list_children(agent_pid)
         if len(children) != 1:
             return False
 
-        # If it has not been scheduled between the two readings, it was blocked while it had no child.
+        # If it has not been scheduled between the two readings, it was blocked while it had these children.
         status = _read_status(children[0])
-        if _list_children(children[0]) or _read_status(children[0]) != status:
+        grandchildren = _list_children(children[0])
+        if grandchildren and not _is_sleeping_loop(children[0], grandchildren):
+            return False
+        if _read_status(children[0]) != status:
             return False
 
         # A profile may have ended by starting a child that has outlived it.
@@ -31,9 +38,24 @@ def is_only_waiting(agent_pid: int, command_pid: int) -> bool:
     return (
         status["NSpid"].split()[-1] == str(command_pid)
         and status["Name"] in _WAITING_PROGRAMS
-        and status["State"].startswith("S")
-        and status["Threads"] == "1"
+        and _is_blocked(status)
     )
+
+
+def _is_sleeping_loop(pid: int, children: list[int]) -> bool:
+    with Path(f"/proc/{pid}/cmdline").open(errors="replace") as file:
+        arguments = file.read(_MAX_COMMAND_LINE_BYTES).split("\0")[1:]
+
+    match arguments, children:
+        case ["-c", script, ""], [child] if IDLE_LOOP_PATTERN.fullmatch(script):
+            status = _read_status(child)
+            return status["Name"] == "sleep" and _is_blocked(status) and not _list_children(child)
+        case _:
+            return False
+
+
+def _is_blocked(status: dict[str, str]) -> bool:
+    return status["State"].startswith("S") and status["Threads"] == "1"
 
 
 def _list_children(pid: int) -> list[int]:
