@@ -186,3 +186,4 @@ class Process:
     checkpoint_start_count: int | None
     first_output: Output
     """What has arrived with the response to its start."""
+    git_timed_out: bool = False

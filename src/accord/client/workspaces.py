@@ -222,6 +222,7 @@ class WorkspaceClient:
             start_number=started["start_number"],
             checkpoint_start_count=started["checkpoint_start_count"],
             first_output=output,
+            git_timed_out=started["git_timed_out"],
         )
 
     def read(self, process: Process, offset: int, wait: float = LONG_READ_WAIT_SECONDS) -> Output:

@@ -14,6 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from accord.apps.workspaces.executor.checkpoints import Checkpoints
+from accord.apps.workspaces.executor.git_refresh import TIMEOUT_SECONDS, refresh_git_indexes
 from accord.apps.workspaces.executor.instance import Instance, NotStarted
 from accord.apps.workspaces.executor.judicators import Judicators
 from accord.apps.workspaces.executor.shares import SharedPool, WorkspaceDescriptors
@@ -47,6 +48,7 @@ from tests.support.workspaces import WorkspaceWorld
 
 CLOCK = SystemClock()
 DAEMON = "sleep 600 >/dev/null 2>&1 &"
+PATH = f"{HOST_BIN_DIR}:/usr/sbin:/usr/bin:/bin"
 MAX_COMMANDS = 10
 """How many commands the descriptors of a ``Box`` suffice for."""
 DESCRIBE = """
@@ -81,7 +83,16 @@ def runtime(tmp_path_factory):
 class Box:
     """A container that starts from the stored checkpoint of the world's workspace."""
 
-    def __init__(self, runtime, world, cleanup, user="ann", memory_bytes=128 * MIB, **spec):
+    def __init__(
+        self,
+        runtime,
+        world,
+        cleanup,
+        user="ann",
+        memory_bytes=128 * MIB,
+        git_timeout=TIMEOUT_SECONDS,
+        **spec,
+    ):
         workspace = world.place()
         self.container = Container(
             runtime,
@@ -103,6 +114,9 @@ class Box:
             workspace, self.container, self.judicators, CLOCK, threading.Event()
         )
         cleanup.callback(checkpoints.close)
+        self.is_git_refreshed = refresh_git_indexes(
+            self.container, PATH, CLOCK, threading.Event(), git_timeout
+        )
 
         self.executor_stopping = threading.Event()
         self.instance = Instance(
@@ -110,7 +124,7 @@ class Box:
             self.container,
             checkpoints,
             CLOCK,
-            variables={"PATH": f"{HOST_BIN_DIR}:/usr/sbin:/usr/bin:/bin"},
+            variables={"PATH": PATH},
             descriptors=WorkspaceDescriptors(
                 SharedPool("file descriptors", 28, 1.0), workspace.user
             ),
@@ -346,6 +360,102 @@ def test_a_checkpoint_reproduces_the_files(box, create, world, steps):
         assert box.run(python(DESCRIBE)) == expected
 
 
+COMMIT = "git -c user.name=A -c user.email=a@example.org commit -q"
+REPOSITORY = f"git init -q r; cd r; echo 1 | tee a > b; touch -t 200101010101 a b; git add .; {COMMIT} -m 1"
+LIST_FILES = "find /tmp -mindepth 1 -printf '%p %m %U %G %T@\\n' | sort"
+
+
+def move(box, create, world, **options):
+    box.instance.save()
+    world.update(generation=world.read().generation, is_release=True)
+    return create(**options)
+
+
+@pytest.mark.requires("git")
+@pytest.mark.parametrize(
+    ("script", "work_tree", "user"),
+    [
+        ("echo 2 > b; chmod 600 .git/index", "r", "root"),
+        ("rm b", "r", "1000:7"),
+        ("git worktree add -q ../w", "w", "root"),
+        ("git init -q --separate-git-dir ../elsewhere", "r", "root"),
+        ("git update-index --split-index; git config core.splitIndex true", "r", "root"),
+        (
+            f"git init -q ../o; cd ../o; git -c protocol.file.allow=always submodule -q add ../r s; "
+            f"{COMMIT} -m 1",
+            "o/s",
+            "root",
+        ),
+    ],
+    ids=["modified", "owner", "worktree", "separate", "split", "submodule"],
+)
+def test_git_does_not_notice_a_move(box, create, world, script, work_tree, user):
+    box.run(f"{REPOSITORY}; {script}", user)
+    files = box.run(LIST_FILES)
+
+    moved = move(box, create, world)
+
+    # Unlike most commands, this one trusts the index. Git ignores a change time within the same second.
+    inodes = moved.run(
+        f"cd {work_tree}; stat -c %i a; git ls-files --debug a | sed -n 's/.*ino: //p'", user
+    )
+    assert len(set(inodes.split())) == 1
+    assert moved.run(f"cd {work_tree}; git diff-files --name-only a", user) == ""
+    shared_index = "sharedindex"  # git touches it, so that it does not expire
+    assert [line for line in moved.run(LIST_FILES).splitlines() if shared_index not in line] == [
+        line for line in files.splitlines() if shared_index not in line
+    ]
+
+
+@pytest.mark.requires("git")
+@pytest.mark.parametrize(
+    "script",
+    [
+        "cp ../spy .git/hooks/post-index-change",
+        "git config core.fsmonitor /tmp/spy",
+        "echo '* filter=a.b' > .gitattributes; git config filter.a.b.clean /tmp/spy",
+        "echo '* filter=x' > .gitattributes; git config --global filter.x.process /tmp/spy",
+        "echo '* filter=a=b' > .gitattributes; git config filter.a=b.clean /tmp/spy",
+        "echo broken > .git/index",
+        "touch .git/index.lock",
+        f"install -o 1000 ../spy {HOST_BIN_DIR}/git",
+    ],
+    ids=["hook", "monitor", "filter", "global", "odd name", "broken", "locked", "another's git"],
+)
+def test_a_refresh_runs_nothing_else_and_skips_what_it_cannot_open(box, create, world, script):
+    box.run(f"printf '#!/bin/sh\\ntouch /tmp/ran' > spy; chmod +x spy; {REPOSITORY}; {script}")
+    files = box.run(LIST_FILES)
+
+    moved = move(box, create, world)
+
+    assert moved.is_git_refreshed
+    assert moved.run(LIST_FILES) == files
+
+
+@pytest.mark.requires("git")
+def test_a_git_that_hangs_is_ended_and_leaves_no_lock(box, create, world):
+    git = f"{HOST_BIN_DIR}/git"
+    box.run(
+        f"{REPOSITORY}; printf '#!/bin/sh\\ntouch .git/index.lock; sleep 600' > {git}; chmod +x {git}"
+    )
+
+    moved = move(box, create, world, git_timeout=0.5)
+
+    assert not moved.is_git_refreshed
+    assert moved.run("ls r/.git | grep index") == "index\n"
+    poll_until(lambda: moved.instance.observe().has_only_files)
+
+
+@pytest.mark.requires("git")
+def test_a_git_that_runs_out_of_memory_is_blamed_on_no_command(box, create, world):
+    git = f"{HOST_BIN_DIR}/git"
+    box.run(f"{REPOSITORY}; printf '#!/bin/sh\\nexec tail /dev/zero' > {git}; chmod +x {git}")
+
+    moved = move(box, create, world)
+
+    assert not moved.wait(moved.start("true"))[1].out_of_memory
+
+
 def test_the_files_that_accord_adds_stay_deleted(box, create, world):
     paths = f"/etc/hosts /etc/sudoers.d /home {HOST_BIN_DIR}/sudo"
     box.run(f"sudo rm -r {paths}", "user")
@@ -451,7 +561,17 @@ def test_a_download_during_the_upload_does_not_keep_the_next_checkpoint_stale(bo
     assert world.read().is_checkpoint_current
 
 
-@pytest.mark.parametrize("argv", [("sleep", "600"), ("tail", "-f", "/dev/null"), ("bash",)])
+@pytest.mark.parametrize(
+    "argv",
+    [
+        ("sleep", "600"),
+        ("tail", "-f", "/dev/null"),
+        ("bash",),
+        ("sh", "-c", "while :; do sleep 2147483647; done"),
+        ("sh", "-c", "trap 'exit 0' TERM; while :; do sleep 3600 & wait $!; done"),
+    ],
+    ids=["sleep", "tail", "shell", "loop", "loop with a trap"],
+)
 def test_an_idle_command_keeps_no_container_from_moving(box, world, argv):
     box.start_idle(*argv)
     box.run("touch file")

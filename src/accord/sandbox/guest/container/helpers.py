@@ -22,6 +22,7 @@ import struct
 from accord.sandbox.guest.container.accounts import UnixAccount, read_names
 from accord.sandbox.guest.container.archives import pack_archive, unpack_archive
 from accord.sandbox.guest.container.faults import MACHINE_ERRNOS, Refusal
+from accord.sandbox.guest.container.git_indexes import refresh_index
 from accord.sandbox.guest.container.layers import remove
 from accord.sandbox.guest.image_init import call_libc
 
@@ -235,6 +236,7 @@ _HELPERS: dict[str, Callable[..., None]] = {
     "connect": _connect,
     "pack": pack_archive,
     "unpack": unpack_archive,
+    "refresh_git_index": refresh_index,
 }
 
 

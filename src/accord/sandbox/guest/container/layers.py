@@ -26,7 +26,7 @@ from accord.system.linux_constants import O_PATH, SEEK_DATA, SEEK_HOLE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
     from typing import IO, Any
 
     Index = dict[str, tuple[int, int, bool, int]]
@@ -290,8 +290,11 @@ def _read_xattrs(path: str) -> dict[str, str]:
     }
 
 
-def apply_layer(file: IO[bytes]) -> None:
-    """Apply a layer to the container's root. No process may run yet. Raises OSError or TarError."""
+def apply_layer(file: IO[bytes], on_file: Callable[[str], None]) -> None:
+    """Apply a layer to the container's root. No process may run yet. Raises OSError or TarError.
+
+    ``on_file`` receives the path of each new entry that is no directory.
+    """
     directories = []
     tar: Any = tarfile.TarFile(fileobj=file, encoding="utf-8")
     for info in iter(tar.next, None):
@@ -304,6 +307,8 @@ def apply_layer(file: IO[bytes]) -> None:
         create_entry(path, info, file)
         if info.isdir():
             directories.append(info)
+        else:
+            on_file(path)
     for info in directories:  # creating their entries has changed their times
         with _shorten("/" + info.name) as short:
             # A read-only directory is a mount point, whose attributes cannot be changed.
