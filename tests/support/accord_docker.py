@@ -47,6 +47,10 @@ class Daemon:
     def read_records(self) -> list[dict[str, Any]]:
         return [json.loads(line) for line in self._records_path.read_text().splitlines()]
 
+    def list_events(self) -> list[str]:
+        """Return its records' events, apart from delays, which a busy machine can cause at any time."""
+        return [record["event"] for record in self.read_records() if record["event"] != "delay"]
+
     def finish(self) -> tuple[int, str]:
         """Return its exit code and its standard error."""
         _, stderr = self.process.communicate()

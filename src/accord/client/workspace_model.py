@@ -15,6 +15,10 @@ from accord.client.model import ApiModel
 LossCause = Literal["workspace", "infrastructure", "unknown"]
 StreamName = Literal["stdout", "stderr", "terminal"]
 SignalScope = Literal["process", "group", "workspace"]
+HOST_GATEWAY = "host-gateway"
+"""Docker's word for the address at which a container reaches the client's machine."""
+HOST_NAME_PATTERN = r"^[A-Za-z0-9_.-]{1,253}$"
+MAX_EXTRA_HOSTS = 256
 IDLE_LOOP_PATTERN = re.compile(
     r"while (true|:) ?; ?do sleep (inf|infinity|[\d.]+[smhd]?) ?; ?done;?"
     r"|(?P<trap>trap 'exit 0' TERM; )while :; do sleep \d+ & wait \$!; done"
@@ -164,6 +168,8 @@ class Output:
     chunks: Sequence[Chunk] = ()
     next_offset: int = 0
     end: End | None = None
+    seconds: float | None = None
+    """The time that the process has taken so far."""
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> Output:
@@ -171,7 +177,9 @@ class Output:
             Chunk(chunk["stream"], base64.b64decode(chunk["data"])) for chunk in document["chunks"]
         ]
         end = End.from_json({**document, "chunks": None}) if document["done"] else None
-        return cls(chunks=chunks, next_offset=document["next_offset"], end=end)
+        return cls(
+            chunks=chunks, next_offset=document["next_offset"], end=end, seconds=document["seconds"]
+        )
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -187,3 +195,4 @@ class Process:
     first_output: Output
     """What has arrived with the response to its start."""
     git_timed_out: bool = False
+    tunnel: str = ""

@@ -53,6 +53,8 @@ class WorkspaceOptions(TypedDict, total=False):
     env: Mapping[str, str]
     metadata: Mapping[str, str]
     network: bool
+    tunnel: bool
+    extra_hosts: Sequence[tuple[str, str]]
     keeps_complete_checkpoint: bool
 
 
@@ -223,6 +225,7 @@ class WorkspaceClient:
             checkpoint_start_count=started["checkpoint_start_count"],
             first_output=output,
             git_timed_out=started["git_timed_out"],
+            tunnel=started["tunnel"] or "",
         )
 
     def read(self, process: Process, offset: int, wait: float = LONG_READ_WAIT_SECONDS) -> Output:

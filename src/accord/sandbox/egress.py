@@ -38,6 +38,7 @@ from accord.sandbox.cpu_throttle import CpuThrottle
 from accord.system import logs
 from accord.system.clock import SystemClock
 from accord.system.own_ports import is_own_port
+from accord.system.tunnel import reset_on_close
 
 _MAX_CONNECTIONS = 64
 _SANDBOX_BYTES_PER_CONNECTION = 4 << 20
@@ -56,8 +57,6 @@ _MAX_HTTP_HEAD_BYTES = 8 << 10
 _MAX_CLIENT_HELLO_BYTES = 32 << 10
 _TLS_HANDSHAKE_BYTE = b"\x16"
 _TLS_UNRECOGNIZED_NAME_ALERT = b"\x15\x03\x03\x00\x02\x02\x70"
-_RESET_ON_CLOSE = struct.pack("ii", 1, 0)
-"""A ``struct linger`` with no time to linger."""
 _TCP_STATE_CLOSE = b"\x07"
 _REPLACED_HEADERS = (b"host", b"connection", b"proxy-connection", b"proxy-authorization")
 
@@ -173,11 +172,21 @@ class EgressProxy:
     def _accept(self) -> None:
         with self._listener, contextlib.suppress(OSError):  # the listener was shut down
             while self._free_connections.acquire():
-                client = self._next_client()
+                self._start_serving(self._next_client())
+                self._pause()
+
+    def _start_serving(self, client: socket.socket) -> None:
+        """Serve a connection in a new thread. It waits while this process can start none."""
+        while not self._closed.is_set():
+            try:
                 threading.Thread(
                     target=self._serve, args=(client,), name="egress", daemon=True
                 ).start()
-                self._pause()
+            except RuntimeError:
+                SystemClock().wait_event(self._closed, _ACCEPT_RETRY_SECONDS)
+            else:
+                return
+        client.close()
 
     def _pause(self) -> None:
         self._limits.throttle.pause(self._closed)
@@ -198,22 +207,22 @@ class EgressProxy:
     def _serve(self, client: socket.socket) -> None:
         try:
             with _closing(client):
-                client.settimeout(SETUP_TIMEOUT_SECONDS)
-                try:
-                    with self._reserve_connection(client):
-                        # Either side may disconnect, and the program may send a malformed body.
-                        with contextlib.suppress(OSError, h11.ProtocolError):
-                            self._forward(client)
-                        self._wait_until_received(client)
-                except (Refused, Unavailable) as error:
-                    self._on_refusal(
-                        error if isinstance(error, Refused) else Refused(error.message)
-                    )
-                    # The program would take any response for the host's own, so it gets a reset.
-                    client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
+                self._serve_client(client)
         finally:
             self._pause()
             self._free_connections.release()
+
+    def _serve_client(self, client: socket.socket) -> None:
+        client.settimeout(SETUP_TIMEOUT_SECONDS)
+        try:
+            with self._reserve_connection(client):
+                # Either side may disconnect, and the program may send a malformed body.
+                with contextlib.suppress(OSError, h11.ProtocolError):
+                    self._forward(client)
+                self._wait_until_received(client)
+        except (Refused, Unavailable) as error:
+            self._on_refusal(error if isinstance(error, Refused) else Refused(error.message))
+            reset_on_close(client)  # the program would take any response for the host's own
 
     def _reserve_connection(
         self, _client: socket.socket
@@ -384,7 +393,7 @@ def _closing(connection: socket.socket) -> Iterator[None]:
             yield
         finally:
             if _has_queued_bytes(connection):
-                connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
+                reset_on_close(connection)
 
 
 def _forward_head(

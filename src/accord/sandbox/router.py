@@ -42,6 +42,7 @@ from accord.sandbox.egress import (
     RelayLimits,
     shut_down,
 )
+from accord.sandbox.guest.container.network import ROUTER_ADDRESS
 from accord.sandbox.handshakes import Endpoint, Syn
 from accord.system.clock import SystemClock
 
@@ -68,8 +69,9 @@ class _Offer(msgspec.Struct, frozen=True):
 class Router(EgressProxy):
     """The network of one sandbox or container. It serves in background threads until ``close`` is called.
 
-    ``router_fds`` are the TCP listener, the DNS socket and the raw socket, which the caller closes. The
-    other arguments are those of ``EgressProxy``.
+    ``router_fds`` are the TCP listener, the DNS socket and the raw socket, which the caller closes.
+    ``serve_own_address`` gets each connection to the router itself, which is otherwise refused. It returns
+    once that has ended. The other arguments are those of ``EgressProxy``.
     """
 
     def __init__(
@@ -79,7 +81,9 @@ class Router(EgressProxy):
         own_rules: NetworkRules,
         limits: RelayLimits,
         on_refusal: Callable[[Refused], None],
+        serve_own_address: Callable[[socket.socket], None] | None = None,
     ) -> None:
+        self._serve_own_address = serve_own_address
         listener_fd, dns_fd, syn_fd = map(os.dup, router_fds)
         self._dns_socket = socket.socket(fileno=dns_fd)
         self._free_lookups = threading.Semaphore(_MAX_CONCURRENT_LOOKUPS)
@@ -109,6 +113,13 @@ class Router(EgressProxy):
                 offer.ended.set()
 
     # -- connections -------------------------------------------------------------------------
+
+    def _serve_client(self, client: socket.socket) -> None:
+        if self._serve_own_address and client.getsockname()[0] == ROUTER_ADDRESS:
+            self._serve_own_address(client)
+            self._wait_until_received(client)
+        else:
+            super()._serve_client(client)
 
     def _reserve_connection(
         self, client: socket.socket

@@ -18,6 +18,7 @@ from typing import IO, Annotated, Any
 import msgspec
 
 from accord.apps.docker.errors import BadRequest, DaemonError, Missing, UnsafeArchive, Unsupported
+from accord.apps.docker.outages import Call
 from accord.apps.docker.recovery import JournaledProcess, Recovery
 from accord.apps.docker.untrusted_tar import is_normal_path, rewrite_archive
 from accord.apps.docker.workspace import FIRST_OUTPUT_SECONDS, MAX_INPUT_BYTES, Loss, Workspace
@@ -64,7 +65,7 @@ def clean_path(path: str) -> str:
 
 @contextlib.contextmanager
 def read_archive(
-    recovery: Recovery, path: str, *, has_content: bool, is_for_docker_command: bool
+    recovery: Recovery, call: Call, path: str, *, has_content: bool, is_for_docker_command: bool
 ) -> Iterator[tuple[PathStatus, Iterator[bytes]]]:
     """Yield the status of a clean path, and the chunks of its tar archive, both checked.
 
@@ -73,7 +74,7 @@ def read_archive(
     workspace = recovery.workspace
     process = JournaledProcess(
         recovery,
-        f"copy from {path}",
+        call,
         lambda client: client.pack(
             workspace.id, path, has_content=has_content, wait=FIRST_OUTPUT_SECONDS
         ),
@@ -132,7 +133,7 @@ def parse_status(line: bytes, path: str) -> PathStatus:
 
 
 def write_archive(
-    recovery: Recovery, path: str, archive: IO[bytes], *, owner: str, keep_types: bool
+    recovery: Recovery, call: Call, path: str, archive: IO[bytes], *, owner: str, keep_types: bool
 ) -> None:
     """Extract a tar archive, which may be compressed. Raises DaemonError."""
     opener = _OPENERS_BY_MAGIC.get(archive.read(3))
@@ -142,7 +143,7 @@ def write_archive(
     workspace = recovery.workspace
     process = JournaledProcess(
         recovery,
-        f"copy to {path}",
+        call,
         lambda client: client.unpack(workspace.id, path, owner=owner, keep_types=keep_types),
     )
     try:

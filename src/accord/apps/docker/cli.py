@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from typing import Annotated
 
 from typer import Argument, Exit, Option
 
-from accord.apps.docker.config import Options
+from accord.apps.docker.config import MAX_PORT, Options
 from accord.cli.connection import connect
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Token, Url, parse_memory
+
+_PORT_RANGE_PATTERN = re.compile(r" *([0-9]{1,5})(?:-([0-9]{1,5}))? *")
 
 
 def docker(
@@ -31,6 +34,14 @@ def docker(
             help="Run containers without the capabilities that they add. Tests that need those fail.",
         ),
     ] = False,
+    forward: Annotated[
+        list[str] | None,
+        Option(
+            metavar="PORTS",
+            help="Let containers reach these ports of your loopback address at host.docker.internal, "
+            "such as 8000 or 8000,9000-9100. May be repeated.",
+        ),
+    ] = None,
     records: Annotated[
         Path | None,
         Option(
@@ -64,6 +75,8 @@ def docker(
     Examples:
       accord docker -- docker run --rm debian:12 echo hello
 
+      accord docker --forward 8000 -- python train.py
+
       accord docker --socket ~/docker.sock
     """
     if os.name != "posix":
@@ -75,6 +88,7 @@ def docker(
     options = Options(
         default_memory_bytes=parse_memory(memory),
         ignores_cap_add=ignore_cap_add,
+        forwarded_ports=tuple(ports for text in forward or () for ports in parse_port_ranges(text)),
         fails_fast=fail_fast,
         allows_moves=not no_moves,
         socket_path=socket,
@@ -83,3 +97,22 @@ def docker(
     token = token or os.environ.get("ACCORD_TOKEN")
     with connect(url, token) as client:
         raise Exit(run_daemon(command or (), client, token, options))
+
+
+def parse_port_ranges(text: str) -> list[range]:
+    """Read a value of ``--forward``. Raises CliError.
+
+    >>> parse_port_ranges("80,9000-9002")
+    [range(80, 81), range(9000, 9003)]
+    """
+    ranges = []
+    for part in text.split(","):
+        match = _PORT_RANGE_PATTERN.fullmatch(part)
+        ports = range(int(match[1]), int(match[2] or match[1]) + 1) if match else range(0)
+        if not ports or ports[0] < 1 or ports[-1] > MAX_PORT:
+            raise CliError(
+                f"--forward needs ports from 1 to {MAX_PORT}, as in 8000 or 9000-9100, not '{part}'.",
+                EXIT_USAGE,
+            )
+        ranges.append(ports)
+    return ranges

@@ -6,6 +6,7 @@ The fields are those of Docker's Engine API 1.44. Go's clients send every field,
 from __future__ import annotations
 
 import ipaddress
+import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -15,13 +16,14 @@ from msgspec.structs import replace
 
 from accord.apps.docker.errors import BadRequest, Unsupported
 from accord.apps.docker.images import Image
+from accord.client.workspace_model import HOST_GATEWAY, HOST_NAME_PATTERN
 from accord.system.linux_constants import SIGNAL_NAMES
 
 HOSTNAME = "box"
 """The host name of every workspace."""
 LOOPBACK_ADDRESS = "127.0.0.1"
 _MAX_PROCESSES = 4096
-_MAX_PORT = 65535
+MAX_PORT = 65535
 _NETWORK_MODES = ("", "default", "bridge", "none")
 _SIGRTMIN = 34
 _SIGRTMAX = 64
@@ -53,7 +55,6 @@ _REFUSALS = {
     "Devices": ("devices", DOCKER_ADVICE),
     "Privileged": ("privileged containers", DOCKER_ADVICE),
     "Links": ("links between containers", NETWORK_ADVICE),
-    "ExtraHosts": ("extra hosts", "Append them to the container's /etc/hosts."),
     "PublishAllPorts": ("publishing all ports", "Name each one with --publish."),
     "CpusetCpus": ("a choice of cores", "Use --cpus."),
     "CpuShares": ("CPU shares", "Use --cpus."),
@@ -71,6 +72,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
     default_memory_bytes: int
     ignores_cap_add: bool = False
+    forwarded_ports: tuple[range, ...] = ()
     fails_fast: bool = False
     allows_moves: bool = True
     socket_path: Path | None = None
@@ -150,6 +152,7 @@ class HostConfig(_Section, frozen=True, kw_only=True):
     console_size: tuple[int, int] = (0, 0)
     network_mode: str = "default"
     port_bindings: Mapping[str, list[_Binding] | None] = {}
+    extra_hosts: tuple[str, ...] = ()
     memory: int = 0
     memory_swap: int = 0
     """A workspace has no swap, like a container on a machine without any."""
@@ -163,6 +166,10 @@ class HostConfig(_Section, frozen=True, kw_only=True):
     @property
     def cpus(self) -> float:
         return self.nano_cpus / 1e9 or max(0, self.cpu_quota) / (self.cpu_period or 100_000)
+
+    def list_extra_hosts(self) -> list[tuple[str, str]]:
+        """Return pairs of a name and an address. Raises BadRequest."""
+        return [*map(_parse_extra_host, self.extra_hosts)]
 
     def list_ports(self) -> list[PublishedPort]:
         """Raises Unsupported."""
@@ -193,6 +200,7 @@ def parse_container(body: Mapping[str, Any], options: Options) -> tuple[Config, 
     if config.working_dir and not config.working_dir.startswith("/"):
         raise BadRequest(f"The working directory {config.working_dir} must be an absolute path.")
     host.list_ports()
+    host.list_extra_hosts()
     return config, host
 
 
@@ -230,12 +238,24 @@ def _is_neutral(name: str, value: object) -> bool:
     return not value or value in _NEUTRAL_VALUES.get(name, ())
 
 
+def _parse_extra_host(entry: str) -> tuple[str, str]:
+    name, _, address = entry.partition(":")
+    try:
+        # An IPv6 address can have any text as its scope, after a percent sign.
+        is_valid = address == HOST_GATEWAY or "%" not in str(ipaddress.ip_address(address))
+    except ValueError:
+        is_valid = False
+    if not (is_valid and re.fullmatch(HOST_NAME_PATTERN, name)):
+        raise BadRequest(f"The extra host {entry!r} must be NAME:ADDRESS or NAME:{HOST_GATEWAY}.")
+    return name, address
+
+
 def _parse_binding(name: str, binding: _Binding) -> PublishedPort:
     try:
         address = ipaddress.IPv4Address(binding.host_ip or LOOPBACK_ADDRESS)
         port = int(name.removesuffix("/tcp"))
         host_port = int(binding.host_port or 0)
-        is_valid = 0 < port <= _MAX_PORT and 0 <= host_port <= _MAX_PORT
+        is_valid = 0 < port <= MAX_PORT and 0 <= host_port <= MAX_PORT
     except ValueError:
         is_valid = False
     if not is_valid or not (address.is_loopback or address.is_unspecified):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import threading
 from collections.abc import Callable, Mapping
@@ -15,7 +16,8 @@ from accord.apps.docker.config import Options, parse_container, parse_exec
 from accord.apps.docker.container import Container, EngineParts
 from accord.apps.docker.errors import BadRequest, Conflict, DaemonError, Missing
 from accord.apps.docker.execs import Exec
-from accord.apps.docker.gateway import MAX_CONCURRENT_DELETES, Gateway
+from accord.apps.docker.gateway import Gateway, delete_each
+from accord.apps.docker.host_ports import HostPorts
 from accord.apps.docker.images import Images
 from accord.apps.docker.records import Recorder
 from accord.system.clock import BackgroundLoop
@@ -38,6 +40,7 @@ class Engine:
         options: Options,
         directory: Path,
         recorder: Recorder,
+        host_ports: HostPorts,
         report: Callable[[str], None],
     ) -> None:
         self.images = Images(gateway)
@@ -48,6 +51,7 @@ class Engine:
             options=options,
             directory=directory,
             recorder=recorder,
+            host_ports=host_ports,
             warn=self.warn,
             on_removed=self._forget,
         )
@@ -157,9 +161,10 @@ class Engine:
             c: future for c, future in self._maintenance.items() if not future.done()
         }
         for container in self.list_containers():
-            container.calls.close_abandoned()
-            if container.needs_maintenance() and container not in self._maintenance:
-                self._maintenance[container] = self._maintenance_pool.submit(container.maintain)
+            with contextlib.suppress(DaemonError), container.workspace.guard():  # it is recorded
+                container.calls.close_abandoned()
+                if container.needs_maintenance() and container not in self._maintenance:
+                    self._maintenance[container] = self._maintenance_pool.submit(container.maintain)
         return _MAINTENANCE_INTERVAL_SECONDS
 
     def close(self) -> None:
@@ -168,5 +173,4 @@ class Engine:
             self._is_closed = True
         self._maintainer.stop()
         self._maintenance_pool.shutdown(wait=False, cancel_futures=True)
-        with ThreadPoolExecutor(MAX_CONCURRENT_DELETES) as pool:
-            list(pool.map(Container.remove, self.list_containers()))
+        delete_each(Container.remove, self.list_containers())

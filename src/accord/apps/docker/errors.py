@@ -64,3 +64,15 @@ class Conflict(DaemonError):
     """The container's state does not allow the request, or its name is taken."""
 
     status = HTTPStatus.CONFLICT
+
+
+def describe_own_failure(error: BaseException) -> str:
+    """Return the cause of a loss through an exception that ``accord docker`` does not expect.
+
+    >>> describe_own_failure(KeyError("a"))[:52]
+    "accord docker failed on this machine: KeyError: 'a'."
+    """
+    return (
+        f"accord docker failed on this machine: {type(error).__name__}: {error}. Check TMPDIR, and "
+        "the limits on threads, open files and memory."
+    )

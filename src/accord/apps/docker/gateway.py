@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from accord.apps.docker.lease import LEASE_SECONDS
@@ -21,7 +21,7 @@ _CALL_TIMEOUT_SECONDS = 30.0
 _PULL_TIMEOUT_SECONDS = 3600.0
 _MIN_RETRY_SECONDS = 0.05
 _MAX_RETRY_SECONDS = 1.0
-MAX_CONCURRENT_DELETES = 32
+_MAX_CONCURRENT_DELETES = 32
 _RUN_KEY = "accord.docker.run"
 _ATTEMPT_KEY = "accord.docker.attempt"
 PERMANENT_ERRORS = (Invalid, Forbidden)
@@ -85,8 +85,7 @@ class Gateway:
 
     def _delete_matching(self, key: str, value: str) -> None:
         matching = [each.id for each in self.call(lambda client: client.list_all({key: value}))]
-        with ThreadPoolExecutor(MAX_CONCURRENT_DELETES) as pool:
-            list(pool.map(self.delete_workspace, matching))
+        delete_each(self.delete_workspace, matching)
 
     def _retry[T](self, send: Callable[[], T], on_retry: OnRetry) -> T:
         failure_count = 0
@@ -105,3 +104,13 @@ class Gateway:
             failure_count += 1
             delay = exponential_delay(failure_count, _MIN_RETRY_SECONDS, _MAX_RETRY_SECONDS)
             self.clock.wait_event(threading.Event(), max(min_delay, delay))
+
+
+def delete_each[T](delete: Callable[[T], None], items: Sequence[T]) -> None:
+    """Call an idempotent function on all items, concurrently if threads can start."""
+    with ThreadPoolExecutor(_MAX_CONCURRENT_DELETES) as pool:
+        try:
+            results = pool.map(delete, items)
+        except RuntimeError:
+            results = map(delete, items)
+        list(results)

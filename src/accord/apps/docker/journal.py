@@ -190,8 +190,14 @@ class Journal:
         self._entries = [other for other in self._entries if other is not entry]
 
     def require_checkpoint(self, reason: str) -> None:
-        """Allow a recovery only from a checkpoint that holds all that has started so far."""
-        self._min_start_count = self._last_start_number
+        """Allow a recovery only from a checkpoint that holds all that may have started so far."""
+        unanswered_count = sum(
+            entry.is_open and entry.start_number is None and not entry.is_read_only
+            for entry in self._entries
+        )
+        self._min_start_count = max(
+            self._min_start_count, self._last_start_number + unanswered_count
+        )
         self._min_start_reason = reason
 
     def _forget_old(self, held_count: int) -> None:

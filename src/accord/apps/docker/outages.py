@@ -14,6 +14,8 @@ from accord.ports.clock import Clock
 _MAX_SILENT_SECONDS = 8.0
 """While a request waits, its executor answers every three seconds. A much longer silence is an outage."""
 _MAX_READ_SECONDS = LONG_READ_WAIT_SECONDS + _MAX_SILENT_SECONDS
+_MAX_OVERHEAD_SECONDS = 1.0
+"""A call that takes this much longer than its process counts as delayed, even without an outage."""
 _MAX_DESCRIPTION_CHARS = 200
 
 
@@ -86,8 +88,14 @@ class Call:
         self.started_at = started_at
         self.is_moved = False
         """True if it has had to wait for a move."""
+        self.is_late = False
+        """True if it has taken much longer than its process."""
         self.hurry: Callable[[], None] = lambda: None
         """Ends its long wait for the gateway, whose response tells whether there was an outage."""
+
+    def note_response(self, now: float, own_seconds: float) -> None:
+        """Compare its duration with ``Process.own_seconds``."""
+        self.is_late |= now - self.started_at > own_seconds + _MAX_OVERHEAD_SECONDS
 
 
 class OpenCalls:
@@ -168,7 +176,7 @@ class OpenCalls:
             self.close(call)
 
     def is_delayed(self, call: Call) -> bool:
-        return call.is_moved or self._outages.has_outage_since(call.outage_count)
+        return call.is_moved or call.is_late or self._outages.has_outage_since(call.outage_count)
 
     def close_abandoned(self) -> None:
         """Close the delayed calls that nobody waits for. Their own threads may be stuck in the outage."""

@@ -1,14 +1,16 @@
-"""Forwards a TCP port on the client's loopback address to a workspace."""
+"""Publishes a TCP port of a container on the client's loopback address."""
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import socket
 import threading
 from collections.abc import Callable, Iterator
 
 from accord.apps.docker.config import PublishedPort
 from accord.apps.docker.errors import DaemonError
+from accord.apps.docker.host_ports import HostPorts
 from accord.apps.docker.outages import OpenCalls
 from accord.apps.docker.recovery import JournaledProcess, Recovery
 from accord.apps.docker.workspace import FIRST_OUTPUT_SECONDS, MAX_INPUT_BYTES
@@ -20,7 +22,7 @@ MAX_CONNECTIONS = 64
 """Further connections wait. Each takes one of the 128 commands that a workspace can run."""
 
 
-class PortForwarder:
+class PortPublisher:
     """Listens from its creation until ``close``. Raises DaemonError if the port is taken."""
 
     def __init__(
@@ -28,31 +30,46 @@ class PortForwarder:
         wanted: PublishedPort,
         recovery: Recovery,
         calls: OpenCalls,
+        host_ports: HostPorts,
         is_running: Callable[[], bool],
     ) -> None:
-        address = wanted.host_address, wanted.host_port
-        try:
-            self._listener = socket.create_server(address, backlog=socket.SOMAXCONN)
-        except OSError as error:
-            raise DaemonError(
-                f"Bind for {wanted.host_address}:{wanted.host_port} failed: {error.strerror}"
-            ) from error
-        self.published = wanted._replace(host_port=self._listener.getsockname()[1])
         self._recovery = recovery
         self._calls = calls
         self._is_running = is_running
+        self._is_closed = False
         self._permits = threading.Semaphore(MAX_CONNECTIONS)
-        threading.Thread(target=self._accept, daemon=True).start()
+
+        with contextlib.ExitStack() as stack:
+            self._listener = stack.enter_context(socket.socket())
+            self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                self._listener.bind((wanted.host_address, wanted.host_port))
+                self.published = wanted._replace(host_port=self._listener.getsockname()[1])
+                stack.enter_context(host_ports.protect(self.published.host_port))
+                self._listener.listen(socket.SOMAXCONN)
+            except OSError as error:
+                raise DaemonError(
+                    f"Bind for {wanted.host_address}:{wanted.host_port} failed: {error.strerror}"
+                ) from error
+
+            recovery.workspace.start_thread(self._accept)
+            self._resources = stack.pop_all()
 
     def close(self) -> None:
+        self._is_closed = True
         _shut_down(self._listener)
-        self._listener.close()
+        self._listener.close()  # before its protection ends
+        self._resources.close()
 
     def _accept(self) -> None:
-        with contextlib.suppress(OSError):  # the listener has been closed
-            while True:
+        while not self._is_closed:
+            try:
                 connection, _ = self._listener.accept()
-                threading.Thread(target=self._serve, args=(connection,), daemon=True).start()
+            except OSError as error:
+                if not (self._is_closed or isinstance(error, ConnectionAbortedError)):
+                    raise
+            else:
+                self._recovery.workspace.start_thread(functools.partial(self._serve, connection))
 
     def _serve(self, connection: socket.socket) -> None:
         # As with Docker, the client of a port that does not respond only sees its connection close.
@@ -72,11 +89,11 @@ class PortForwarder:
         try:
             process = JournaledProcess(
                 self._recovery,
-                call.description,
+                call,
                 lambda client: client.connect(workspace.id, port, first, wait=wait),
                 obstacle="came through a published port",
             )
-            threading.Thread(target=process.feed, args=(_receive(connection),), daemon=True).start()
+            workspace.start_thread(lambda: process.feed(_receive(connection)))
             for stream, data in process.read():
                 if self._calls.is_delayed(call):  # any chunk may complete a response
                     self._calls.close(call)

@@ -115,7 +115,7 @@ class Recorder:
             self._write(subject, Event.RECOVERY, "infrastructure", cause)
 
     def record_delay(self, subject: Subject, call: str, seconds: float) -> None:
-        cause = f"With an outage or a move, this took {seconds:.1f} s: {call}"
+        cause = f"With an outage, an overload or a move, this took {seconds:.1f} s: {call}"
         with self._lock:
             self._write(subject, Event.DELAY, "infrastructure", cause, round(seconds, 3))
 

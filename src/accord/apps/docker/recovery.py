@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import math
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -16,6 +17,7 @@ from pathlib import Path
 from accord.apps.docker.errors import BadRequest, DaemonError, Interrupted, Lost, Moved
 from accord.apps.docker.gateway import Send
 from accord.apps.docker.journal import Entry, Journal, Unrepeatable
+from accord.apps.docker.outages import Call
 from accord.apps.docker.workspace import RESULT_GONE, Loss, Process, Workspace
 from accord.client import workspace_model
 from accord.client.workspace_model import Chunk, End
@@ -42,14 +44,21 @@ class Recovery:
     Args:
         path: the start of the names of the journal's files.
         on_recovery: receives the reason for the loss, before anything is repeated.
+        on_start: receives each process that has started, apart from those that repeat an ended call.
     """
 
     def __init__(
-        self, workspace: Workspace, path: Path, clock: Clock, on_recovery: Callable[[str], None]
+        self,
+        workspace: Workspace,
+        path: Path,
+        clock: Clock,
+        on_recovery: Callable[[str], None],
+        on_start: Callable[[Process], None],
     ) -> None:
         self.workspace = workspace
         self.clock = clock
         self._on_recovery = on_recovery
+        self._on_start = on_start
         self.journal = Journal(path)
         self.lock = threading.Lock()
         """It guards the journal, and is held during a recovery."""
@@ -71,7 +80,21 @@ class Recovery:
                 if restart_count == self.restart_count:  # or else a recovery has undone the start
                     self.journal.note_start(process.remote, entry)
                     self.workspace.note_sandbox(process.remote.generation)
+                    self._on_start(process)
                     return process
+
+    def forbid_repeats(self, restart_count: int) -> bool:
+        """Note that a process is about to reach this machine. Any call so far may have started it.
+
+        Return False if its sandbox, which has followed ``restart_count`` losses, has been replaced.
+        """
+        with self.lock:
+            if restart_count != self.restart_count or self.workspace.loss:
+                return False
+            self.journal.require_checkpoint(
+                "A call has connected to a forwarded port, and so is not repeated."
+            )
+            return True
 
     def recover(self, restart_count: int) -> None:
         """Recover from the loss that has followed this many, unless another thread has done so."""
@@ -147,7 +170,7 @@ class Recovery:
                 self.give_up(Unrepeatable(f"A call's stored input cannot be read: {error}."))
 
         if entry.input_bytes or entry.is_input_closed:
-            threading.Thread(target=feed, daemon=True).start()
+            self.workspace.start_thread(feed)
 
     def give_up(self, error: Unrepeatable) -> Lost:
         """Record the loss, and return the error to raise."""
@@ -163,18 +186,19 @@ class JournaledProcess:
     def __init__(
         self,
         recovery: Recovery,
-        description: str,
+        call: Call,
         start: Send[workspace_model.Process],
         *,
         is_read_only: bool = False,
         obstacle: str | None = None,
     ) -> None:
         self._recovery = recovery
+        self._call = call
         self._restart_lock = threading.Lock()
         self.has_ended = False
 
         with recovery.lock:
-            self._entry = recovery.journal.open(description, start, is_read_only=is_read_only)
+            self._entry = recovery.journal.open(call.description, start, is_read_only=is_read_only)
         self._entry.opened_at = recovery.clock.monotonic()
         if obstacle:
             self._entry.forbid(obstacle)
@@ -193,6 +217,11 @@ class JournaledProcess:
     def end(self) -> End:
         return self._process.end
 
+    @property
+    def has_reported(self) -> bool:
+        """Whether a response has told how long the process has run."""
+        return self._process.own_seconds < math.inf
+
     def read(self, on_response: Callable[[], None] = lambda: None) -> Iterator[Chunk]:
         """Yield each byte of its output once, until it ends."""
         try:
@@ -208,7 +237,12 @@ class JournaledProcess:
     def _read_attempt(self, on_response: Callable[[], None]) -> Iterator[Chunk]:
         entry = self._entry
         recovery = self._recovery
-        for chunk in self._process.read(on_response):
+
+        def note_response() -> None:
+            self._call.note_response(recovery.clock.monotonic(), self._process.own_seconds)
+            on_response()
+
+        for chunk in self._process.read(note_response):
             if data := entry.take_output(chunk):
                 yield Chunk(chunk.stream, data)
 

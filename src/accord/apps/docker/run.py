@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
+import queue
 import resource
 import shlex
 import signal
@@ -19,12 +20,14 @@ from typing import IO
 
 from accord.apps.docker.cleanup import clean_up_if_killed
 from accord.apps.docker.config import Options
-from accord.apps.docker.endpoints import dispatch, record_failure
+from accord.apps.docker.endpoints import dispatch, record_own_failure
 from accord.apps.docker.engine import Engine
+from accord.apps.docker.errors import describe_own_failure
 from accord.apps.docker.gateway import Gateway
-from accord.apps.docker.records import Recorder
+from accord.apps.docker.host_ports import HostPorts
+from accord.apps.docker.records import Recorder, Subject
 from accord.apps.docker.server import Server
-from accord.cli.errors import CliError
+from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.output import escape_unprintable
 from accord.client import Client
 from accord.client.transport import new_idempotency_key
@@ -51,6 +54,7 @@ def run_daemon(argv: Sequence[str], client: Client, token: str | None, options: 
     clock = SystemClock()
     gateway = Gateway(workspaces, run_id, clock)
     user = _Command(argv) if argv else _OutsideClients()
+    host_ports = _choose_host_ports(options, client.url)
 
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(_make_private_directory()))
@@ -58,8 +62,9 @@ def run_daemon(argv: Sequence[str], client: Client, token: str | None, options: 
         records_path = (options.records_path or Path(f"{socket_path}.jsonl")).absolute()
         records = stack.enter_context(_open_records(records_path))
         recorder = Recorder(records, clock, _report, user.end, fails_fast=options.fails_fast)
+        threading.excepthook = functools.partial(_record_thread_failure, recorder)
 
-        engine = Engine(gateway, options, directory, recorder, _report)
+        engine = Engine(gateway, options, directory, recorder, host_ports, _report)
         server = stack.enter_context(_listen(socket_path, engine))
         variables = {
             "DOCKER_HOST": f"unix://{socket_path}",
@@ -79,6 +84,24 @@ def run_daemon(argv: Sequence[str], client: Client, token: str | None, options: 
         engine.close()
         gateway.delete_all_workspaces()
     return recorder.conclude(exit_code)
+
+
+def _choose_host_ports(options: Options, server_url: str) -> HostPorts:
+    """Raises CliError if a port that is named on its own can never be reached."""
+    host_ports = HostPorts(frozenset().union(*options.forwarded_ports), server_url, _report)
+    for ports in options.forwarded_ports:
+        if len(ports) == 1 and host_ports.is_protected(ports[0]):
+            raise CliError(
+                f"Port {ports[0]} belongs to an Accord server or to a container, and cannot be forwarded.",
+                EXIT_USAGE,
+            )
+    return host_ports
+
+
+def _record_thread_failure(recorder: Recorder, failure: threading.ExceptHookArgs) -> None:
+    """Record the end of a thread that belongs to no container."""
+    cause = describe_own_failure(failure.exc_value or failure.exc_type())
+    recorder.record_failure(Subject(), cause, "infrastructure")
 
 
 def _report(line: str) -> None:
@@ -114,7 +137,7 @@ def _listen(path: Path, engine: Engine) -> Iterator[Server]:
         server = Server(
             path,
             functools.partial(dispatch, engine),
-            functools.partial(record_failure, engine),
+            functools.partial(record_own_failure, engine),
             engine.clock,
         )
     except OSError as error:
@@ -189,7 +212,10 @@ class _Command:
             process.send_signal(number)
             killer = threading.Timer(_KILL_DELAY_SECONDS, process.kill)
             killer.daemon = True
-            killer.start()
+            try:
+                killer.start()
+            except RuntimeError:  # no thread can start
+                process.kill()
         elif not _is_in_foreground():  # or else the terminal has sent it to both
             process.send_signal(number)
 
@@ -203,19 +229,19 @@ class _OutsideClients:
     """The programs that use a named socket. It has the methods of ``_Command``."""
 
     def __init__(self) -> None:
-        self._stopped = threading.Event()
+        self._signals: queue.SimpleQueue[int] = queue.SimpleQueue()
+        """Unlike an event, it is safe in a signal handler."""
 
     def start(self, variables: Mapping[str, str]) -> None:
         assignments = (f"{name}={shlex.quote(value)}" for name, value in variables.items())
         sys.stdout.write(f"export {' '.join(assignments)}\n")
         sys.stdout.flush()
 
-    def end(self, _number: int = signal.SIGTERM) -> None:
-        # A signal handler must not take the event's lock, which its own thread may hold.
-        threading.Thread(target=self._stopped.set, daemon=True).start()
+    def end(self, number: int = signal.SIGTERM) -> None:
+        self._signals.put(number)
 
     def wait(self) -> int:
-        self._stopped.wait()
+        self._signals.get()
         return 0
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import IO, Any
 from urllib.parse import parse_qsl, unquote
 
-from accord.apps.docker.errors import BadRequest, DaemonError
+from accord.apps.docker.errors import BadRequest, DaemonError, describe_own_failure
 from accord.apps.docker.workspace import MAX_INPUT_BYTES
 from accord.core.model.failures import exponential_delay
 from accord.ports.clock import Clock
@@ -35,6 +35,8 @@ _MIN_HEADER_POLL_SECONDS = 0.002
 _MAX_HEADER_POLL_SECONDS = 0.25
 """A harness with a thousand threads may be slow to read, and quick polls would slow it further."""
 _HEADER_GUESS_SECONDS = 0.1
+_UNSERVED_TIMEOUT_SECONDS = 5.0
+"""How long a silent client without a thread can keep all others waiting."""
 
 
 class Server(socketserver.ThreadingUnixStreamServer):
@@ -57,6 +59,14 @@ class Server(socketserver.ThreadingUnixStreamServer):
         self.dispatch = dispatch
         self.on_failure = on_failure
         self.clock = clock
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        """Serve a connection in a thread. Without one, still read its request, for the record."""
+        try:
+            super().process_request(request, client_address)
+        except RuntimeError:
+            _UnservedRequest(request, client_address, self)
+            self.shutdown_request(request)
 
 
 class Request(BaseHTTPRequestHandler):
@@ -88,21 +98,28 @@ class Request(BaseHTTPRequestHandler):
         self.query = dict(parse_qsl(query))
         self._has_responded = False
         self._is_in_interim_response = False
+
+        self.body = tempfile.SpooledTemporaryFile(_MAX_BODY_BYTES_IN_MEMORY)  # noqa: SIM115 - a record reads it
         try:
-            with tempfile.SpooledTemporaryFile(_MAX_BODY_BYTES_IN_MEMORY) as self.body:
-                self._read_body()
-                self.server.dispatch(self)
+            self._read_body()
+            self._dispatch()
         except DaemonError as error:
             self._respond_error(error)
         except ConnectionError:
             raise
-        except OSError as error:
-            message = f"{self.command} {self.route} failed on this machine: {error}. Check TMPDIR."
+        except Exception as error:  # noqa: BLE001 - a harness would take it for a result
+            message = f"{describe_own_failure(error)} The request: {self.command} {self.route}"
             self.server.on_failure(self, message)
             self.close_connection = True  # a part of the body may be unread
             self._respond_error(DaemonError(message))
+        finally:
+            with contextlib.suppress(OSError):  # a failed write is recorded, and fails here again
+                self.body.close()
 
     do_GET = do_HEAD = do_POST = do_PUT = do_DELETE = _serve  # noqa: N815 - http.server's names
+
+    def _dispatch(self) -> None:
+        self.server.dispatch(self)
 
     def _respond_error(self, error: DaemonError) -> None:
         if self._has_responded:  # the missing last chunk tells the client
@@ -220,6 +237,15 @@ class Request(BaseHTTPRequestHandler):
             self.send_head(HTTPStatus.OK, headers)
         self.close_connection = True
         return Stream(self, is_terminal=is_terminal)
+
+
+class _UnservedRequest(Request):
+    """A connection for which no thread could start. Its first request fails."""
+
+    timeout = _UNSERVED_TIMEOUT_SECONDS
+
+    def _dispatch(self) -> None:
+        raise RuntimeError("can't start new thread")
 
 
 class Stream:

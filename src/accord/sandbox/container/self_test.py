@@ -77,7 +77,8 @@ class _TestedContainer:
         with os.fdopen(input_fd, "wb") as file:
             file.write(stdin)
         output = b"".join(map(_read_and_close, output_fds))
-        return int(_read_and_close(status_fd) or -1), output
+        status = _read_and_close(status_fd).partition(b" ")[0]
+        return int(status or -1), output
 
 
 def _read_and_close(fd: int) -> bytes:

@@ -114,7 +114,7 @@ class SupervisedCommand:
             self._sample_memory()
             limit = self._find_exceeded_limit(has_ended=has_ended)
 
-        status = self._status_pipe.read(32) if has_ended else b""
+        status = self._status_pipe.read(32).partition(b" ")[0] if has_ended else b""
         if has_ended and not status and not self._memory_kill_count:
             raise SandboxError("The container has ended while its command was running.")
         if limit or not status:

@@ -6,6 +6,7 @@ import contextlib
 import fcntl
 import math
 import os
+import re
 import select
 import struct
 import termios
@@ -50,6 +51,7 @@ _DISCARD_PAUSE_SECONDS = 0.002
 
 A user's processes take these pauses in turn, which limits the executor's work.
 """
+_STATUS_PATTERN = re.compile(rb"(\d{1,5}) (\d+\.\d+)")
 _INPUT_TIMEOUT_SECONDS = 30.0
 _POLL_SECONDS = 0.5
 _LINGER_SECONDS = 0.02
@@ -65,6 +67,8 @@ class Process:
     Args:
         fds: a pipe that receives the wait status, and then a terminal or the three standard streams.
         max_buffered_bytes: how much output is kept before the process has to wait for a reader.
+        spawn_seconds: how long its start has taken. That counts as its own time, because a container can
+            starve its agent.
     """
 
     def __init__(
@@ -77,6 +81,7 @@ class Process:
         *,
         fds: Sequence[int],
         max_buffered_bytes: int,
+        spawn_seconds: float = 0.0,
     ) -> None:
         self.id = process_id
         self.pid = pid
@@ -114,6 +119,11 @@ class Process:
         self._taken_offset = 0
         self._read_at = clock.monotonic()
         self._shortened_at = -math.inf
+
+        self._requested_at = clock.monotonic() - spawn_seconds
+        self._spawn_seconds = spawn_seconds
+        self._seconds = math.inf
+        """Its whole duration, by its agent's account. The executor may notice its end much later."""
 
         self.started_at = clock.now()
         self._kill_at = container.read_running_time() + start.timeout if start.timeout else math.inf
@@ -186,6 +196,8 @@ class Process:
 
     def _wait_for_children(self) -> None:
         """Buffer the output until it is closed, or until the grace period is over."""
+        exit_seconds = self._seconds
+        self._seconds += _OUTPUT_GRACE_SECONDS
         seconds_left = _OUTPUT_GRACE_SECONDS
         last_offset = self._next_offset + _MAX_GRACE_BYTES
         while self._streams and seconds_left > 0 and self._next_offset < last_offset:
@@ -194,6 +206,7 @@ class Process:
                 for fd in _poll([*self._streams], seconds_left):
                     self._read_chunk(fd)
                 seconds_left -= self._container.read_running_time() - started_at
+        self._seconds = exit_seconds + _OUTPUT_GRACE_SECONDS - max(0.0, seconds_left)
 
     def _drain_streams(self) -> None:
         """Buffer what has been written so far. A stalled executor may have missed the grace period."""
@@ -214,12 +227,14 @@ class Process:
             return self._make_room()
 
     def _read_status(self) -> End | None:
-        status = os.read(self._status_fd, 16)
-        if not status.isdigit() or int(status) > 0xFFFF:
+        match = _STATUS_PATTERN.fullmatch(os.read(self._status_fd, 32))
+        if match is None or (status := int(match[1])) > 0xFFFF:
             return None
-        if os.WIFSIGNALED(int(status)):
-            return End(signal=os.WTERMSIG(int(status)), timed_out=self._has_timed_out)
-        return End(exit_code=os.WEXITSTATUS(int(status)))
+
+        self._seconds = self._spawn_seconds + float(match[2])
+        if os.WIFSIGNALED(status):
+            return End(signal=os.WTERMSIG(status), timed_out=self._has_timed_out)
+        return End(exit_code=os.WEXITSTATUS(status))
 
     def _make_room(self) -> bool:
         """Drop output that has been read, or that nobody waits for. Return whether there is room."""
@@ -352,7 +367,8 @@ class Process:
                 chunks.append((stream, part))
                 next_offset = position
         end = self.end if next_offset >= self._next_offset else None
-        return Output(chunks=tuple(chunks), next_offset=next_offset, end=end)
+        seconds = min(self._seconds, self._clock.monotonic() - self._requested_at)
+        return Output(chunks=tuple(chunks), next_offset=next_offset, end=end, seconds=seconds)
 
     def take_lines(self) -> Output:
         """Return the complete lines that no earlier call has returned."""

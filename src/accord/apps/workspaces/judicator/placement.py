@@ -82,8 +82,7 @@ def _explain_unfit(
     if workspace.is_single_user not in (None, host.is_single_user):
         return "has another value of workspaces.single_user than the workspace started with."
 
-    max_memory = count_available(host.max_memory, host.user_share, {}, workspace.user)
-    if workspace.setup.memory > max_memory:
+    if workspace.setup.memory > (max_memory := _count_max_memory(workspace, host)):
         return (
             f"offers a user at most {format_size(max_memory)} of memory. Ask for less, or raise "
             "workspaces.memory_share or workspaces.user_share."
@@ -91,6 +90,16 @@ def _explain_unfit(
     if host.user_share * host.max_descriptors < DESCRIPTORS_PER_WORKSPACE:
         return "has too few file descriptors. Raise its limit, which 'ulimit -Hn' shows."
     return ""
+
+
+def exceeds_all_memory(workspace: Workspace, hosts: Mapping[str, Host]) -> bool:
+    """Return whether some executors run workspaces, but none with as much memory as this one."""
+    offers = [_count_max_memory(workspace, host) for host in hosts.values() if not host.refusal]
+    return bool(offers) and workspace.setup.memory > max(offers)
+
+
+def _count_max_memory(workspace: Workspace, host: Host) -> int:
+    return count_available(host.max_memory, host.user_share, {}, workspace.user)
 
 
 def _find_offer(executor: Executor, hosts: Mapping[str, Host]) -> Host | None:
@@ -190,7 +199,7 @@ def _rank_for_image(
         host.max_image_bytes, host.user_share, host.image_bytes_by_user, workspace.user
     )
     memory = _count_memory(workspace, host)
-    max_memory = count_available(host.max_memory, host.user_share, {}, workspace.user)
+    max_memory = _count_max_memory(workspace, host)
     group_memory = min(_GROUP_SIZE * workspace.setup.memory, max_memory // 2)
 
     return _ImageRank(
