@@ -550,7 +550,10 @@ class ExecutorAdminCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN, needs_leader=always)
     def drain_executor(self, name: ExecutorName) -> Executor:
-        """Stop sending new tasks to an executor. Raises NotFound, or Invalid if it is lost or quarantined."""
+        """Stop sending new tasks to an executor until it restarts or is released.
+
+        Raises NotFound, or Invalid if it is lost or quarantined.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN, needs_leader=always)
     def quarantine_executor(self, name: ExecutorName) -> Executor:
@@ -561,7 +564,8 @@ class ExecutorAdminCalls(Protocol):
         """End an executor's drain or quarantine, so that it gets tasks again regardless of past
         failures.
 
-        Raises NotFound, or Invalid if it is lost and was not quarantined by an administrator.
+        Raises NotFound, or Invalid if it is lost and was neither drained nor quarantined by an
+        administrator.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN, needs_leader=always)

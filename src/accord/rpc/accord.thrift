@@ -412,7 +412,7 @@ struct Executor {
   /** Quarantined by an administrator. This survives a restart. */
   5: optional bool manually_quarantined
   8: optional list<Reputation> reputations
-  /** True if the executor was drained and then stopped. Listings omit it. */
+  /** True if the executor was draining when it was lost. Listings omit it. */
   10: optional bool departed
   /** True if the executor's disk is too full to start tasks. */
   11: optional bool disk_full

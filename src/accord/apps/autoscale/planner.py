@@ -473,7 +473,7 @@ def _removal_phases(
 
 
 def _is_drained(machine: PoolMachine) -> bool:
-    return machine.executor is not None and machine.executor.state is ExecutorState.DRAINING
+    return machine.executor is not None and machine.executor.is_drained
 
 
 def _count_by_state(

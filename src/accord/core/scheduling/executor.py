@@ -165,7 +165,7 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
     manually_quarantined: bool = False
     """True if an operator quarantined the executor. This survives a new registration."""
     departed: bool = False
-    """True if the executor was drained and then stopped. It is not listed until it returns."""
+    """True if the executor was draining when it was lost. It is not listed until it returns."""
     disk_full: bool = False
     """True if the executor's last poll said that its disk is too full to start tasks."""
     is_dedicated: bool = False
@@ -183,6 +183,11 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def name(self) -> ExecutorName:
         return self.info.name
+
+    @property
+    def is_drained(self) -> bool:
+        """True if the executor is draining, or is lost and will be draining if its process returns."""
+        return self.state is ExecutorState.DRAINING or self.departed
 
     @property
     def served_pool(self) -> str:

@@ -101,9 +101,9 @@ def _quarantine(executor: Executor) -> Executor:
 
 def _release(executor: Executor) -> Executor:
     if executor.state is ExecutorState.LOST:
-        if not executor.manually_quarantined:
+        if not executor.manually_quarantined and not executor.is_drained:
             raise _invalid_action_error(executor, "released: it gets work once it comes back")
-        return _with_state(executor, ExecutorState.LOST)
+        return _replace(executor, manually_quarantined=False, departed=False)
     return _with_state(executor, ExecutorState.ONLINE)
 
 

@@ -233,9 +233,7 @@ class Dispatcher:
             self._lost.pop(name, None)  # reconciliation ends the runs that it no longer has
             self._sessions[name] = Session(name, executor.info.registration, now)
             self._sessions[name].predecessor = session.registration if session else None
-            self._sessions[name].follows_drain = before is not None and (
-                before.departed or before.state is ExecutorState.DRAINING
-            )
+            self._sessions[name].follows_drain = before is not None and before.is_drained
         return self._sessions[name]
 
     def _put_executor(self, executor: Executor) -> None:

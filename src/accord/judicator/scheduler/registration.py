@@ -90,7 +90,9 @@ def apply_hello(
         )
     if stored.info == info and stored.state is not ExecutorState.LOST:
         return stored
+
+    # Only a restart or a release ends a drain. A process that was merely cut off has had neither.
     is_same_process = stored.info.registration == info.registration
-    if is_same_process and stored.state is ExecutorState.DRAINING and not is_quarantined:
+    if is_same_process and stored.is_drained and not is_quarantined:
         state = ExecutorState.DRAINING
     return replace(stored, info=info, state=state, last_report=now, departed=False)

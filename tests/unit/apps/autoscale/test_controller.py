@@ -21,6 +21,7 @@ from accord.core.model.ids import ExecutorName
 from accord.core.model.spec import Redundancy, Requirements
 from accord.core.model.user import LOCAL_USER
 from accord.core.scheduling.executor import ExecutorState
+from accord.judicator.scheduler.messages import Disconnect
 from accord.ports.reports import AssignedReplica
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import FakeExecutor
@@ -177,6 +178,26 @@ def test_drained_executor_is_reused_before_another_is_started(lab: Lab) -> None:
     assert lab.world.executor("lab-1").state is ExecutorState.ONLINE
     assert lab.last_decision.resume == ("lab-1",)
     lab.running["lab-1"].finish(*lab.running["lab-1"].take())
+    assert lab.scaler.list_machines() == ["lab-1"]
+
+
+def test_drained_executor_that_is_needed_while_cut_off_resumes_on_its_return(lab: Lab) -> None:
+    lab.world.add()
+    lab.pass_time(SCALE_UP_SECONDS)
+    lab.boot()
+    machine = lab.running["lab-1"]
+    machine.finish(*machine.take())
+    lab.pass_time(COOLDOWN_SECONDS + 3)
+
+    lab.world.judicator.context.loop.call(Disconnect(machine.info.name, machine.info.registration))
+    lab.world.pass_time(LEASE_SECONDS / 3)
+    assert lab.world.judicator.executors() == []
+    lab.world.add()
+    lab.world.pass_time(2 * SCALE_UP_SECONDS)
+
+    machine.hello()
+    lab.pass_time(SCALE_UP_SECONDS)
+    assert lab.world.executor("lab-1").state is ExecutorState.ONLINE
     assert lab.scaler.list_machines() == ["lab-1"]
 
 

@@ -87,8 +87,36 @@ def test_drained_and_stopped_executor_is_unlisted_until_it_returns(world: Judica
     machine.poll(draining=True)
     world.pass_time(16)
     assert [executor.name for executor in world.judicator.executors()] == ["killed"]
-    machine.hello()
+    world.machine(registration="restarted")
     assert {executor.name for executor in world.judicator.executors()} == {"e1", "killed"}
+    assert world.executor().state is ExecutorState.ONLINE
+
+
+@pytest.mark.parametrize("missed_leases", [0, 1, 2])
+@pytest.mark.parametrize("has_new_leader", [False, True])
+def test_a_drain_outlasts_missed_leases_and_leaders(
+    world: JudicatorHarness, missed_leases: int, has_new_leader: bool
+) -> None:
+    machine = world.machine()
+    world.judicator.drain_executor(machine.info.name)
+    world.add()
+    for _ in range(missed_leases):
+        machine.hello()
+        world.pass_time(16)
+        assert world.judicator.executors() == []
+    if has_new_leader:
+        world.reload()
+
+    assert machine.poll(vacant=1, hello=machine.info).assign == ()
+    assert world.executor().state is ExecutorState.DRAINING
+
+
+def test_a_drained_executor_can_be_released_while_it_is_lost(world: JudicatorHarness) -> None:
+    machine = world.machine()
+    world.judicator.drain_executor(machine.info.name)
+    world.pass_time(16)
+    assert world.judicator.release_executor(machine.info.name).state is ExecutorState.LOST
+    machine.hello()
     assert world.executor().state is ExecutorState.ONLINE
 
 
