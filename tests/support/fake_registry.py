@@ -40,13 +40,19 @@ class Handler(BaseHTTPRequestHandler):
         elif name not in registry.files:
             self.respond(404, b"")
         else:
-            registry.downloads[name].append(self.headers["Range"])
+            if self.command == "GET":
+                registry.downloads[name].append(self.headers["Range"])
             faults = registry.faults[name]
             (faults.pop(0) if faults else Handler.serve)(self, registry.files[name])
 
+    def do_HEAD(self) -> None:
+        self.do_GET()
+
     def serve(self, body: bytes) -> None:
         start = int(self.headers.get("Range", "bytes=0-").removeprefix("bytes=").rstrip("-"))
-        self.respond(206 if start else 200, body[start:])
+        self.respond(
+            206 if start else 200, body[start:], {"Docker-Content-Digest": digest_of(body)}
+        )
 
     def respond(self, status: int, body: bytes, headers: dict[str, Any] | None = None) -> None:
         with suppress(ConnectionError):  # the pull was cancelled
@@ -54,7 +60,8 @@ class Handler(BaseHTTPRequestHandler):
             for name, value in {"Content-Length": len(body), **(headers or {})}.items():
                 self.send_header(name, str(value))
             self.end_headers()
-            self.wfile.write(body)
+            if self.command == "GET":
+                self.wfile.write(body)
 
     def log_message(self, *_: Any) -> None:
         """Stay silent."""

@@ -87,14 +87,14 @@ class ImageFinder:
         repository = Repository(reference.repository, registries, {}, self._clock)
         executors = select_pool_executors(self._judicator.executors(), self._pool)
         offered = filter(None, (executor.info.image_architecture for executor in executors))
-        image, manifest = repository.resolve(reference.version, next(offered, "amd64"), self)
+        image, documents = repository.resolve(reference.version, next(offered, "amd64"), self)
 
         # Even a layer that the user has stored is downloaded. Anyone can write its digest into a manifest,
         # and the image's programs could then read it.
         layers = tuple(
             repository.download(image, layer, self._store, self) for layer in image.layers
         )
-        self._store(iter([manifest]))
+        self._store(iter([documents[-1]]))
 
         image = replace(
             image, reference=str(reference), layers=layers, repository="", pulled_count=0

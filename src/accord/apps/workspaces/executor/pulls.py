@@ -11,10 +11,10 @@ import threading
 from collections.abc import Callable, Hashable, Iterator
 from concurrent import futures
 from functools import partial
+from pathlib import Path
 
-from cachetools import TTLCache
-from msgspec.structs import replace
-
+from accord.apps.workspaces.executor.resolutions import ResolutionCache
+from accord.apps.workspaces.executor.resolver import Resolver
 from accord.apps.workspaces.executor.shares import ImageShares
 from accord.apps.workspaces.images.credentials import read_logins
 from accord.apps.workspaces.images.registry import Repository
@@ -23,7 +23,6 @@ from accord.apps.workspaces.protocol import NoRoom, Resolve
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.core.model.errors import NoSpace
 from accord.core.model.result import Content
-from accord.core.model.serialization import encode
 from accord.core.model.spec import Environment, Image
 from accord.core.model.units import format_size
 from accord.core.scheduling.executor import SETUP_SLOT
@@ -36,8 +35,6 @@ from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock
 from accord.system.clock import call_in_thread
 
-_TAG_TTL_SECONDS = 600.0
-_MAX_RESOLVED_BYTES = 16 << 20
 _MAX_PULLS = 32
 _MAX_PULLS_PER_USER = 8
 _UNWANTED_TTL_SECONDS = 90.0
@@ -169,10 +166,18 @@ class _Pull(LayerSource):
 
 
 class Puller:
-    """The pulls of one executor. Thread-safe."""
+    """The pulls of one executor. Thread-safe.
+
+    With a ``data_directory``, resolved references outlast a restart.
+    """
 
     def __init__(
-        self, settings: WorkspaceSettings, shares: ImageShares, inputs: InputFetcher, clock: Clock
+        self,
+        settings: WorkspaceSettings,
+        shares: ImageShares,
+        inputs: InputFetcher,
+        clock: Clock,
+        data_directory: str | None = None,
     ) -> None:
         self.settings = settings
         self.shares = shares
@@ -182,10 +187,11 @@ class Puller:
         self._lock = threading.RLock()
         self._pulls: dict[Hashable, _Pull] = {}
         """The pulls that have not finished."""
-        self._resolving: dict[Hashable, futures.Future[Image]] = {}
-        self._resolved: TTLCache[Hashable, Image] = TTLCache(
-            _MAX_RESOLVED_BYTES, _TAG_TTL_SECONDS, clock.monotonic, lambda image: len(encode(image))
+
+        directory = (
+            None if data_directory is None else Path(data_directory, "executor", "references")
         )
+        self._resolver = Resolver(ResolutionCache(directory), clock)
 
     def get_permits(self, account: str) -> Permits:
         """Return the permits for one registry, or for the store, so that an outage holds up no other."""
@@ -199,32 +205,12 @@ class Puller:
         return Repository(name, self.settings.registries, logins, self.clock)
 
     def resolve(self, operation: Resolve, architecture: str) -> Image:
-        """Return what a reference has recently stood for. Raises as ``Repository.resolve`` does."""
+        """Return the image that a reference stands for. Raises NotFound, Invalid or PullFailed."""
         reference = operation.reference
         repository = self.open_repository(reference.repository)
-        key = reference, repository.account
-
-        def ask_registry() -> Image:
-            try:
-                observer = _Progress(self.clock, threading.Event())
-                image, _ = repository.resolve(reference.version, architecture, observer)
-                with self._lock:
-                    self._resolved[key] = image
-                    # A client may ask by digest next, and registries count each lookup as a pull.
-                    pinned = replace(reference, version=f"sha256:{image.manifest.digest}")
-                    self._resolved[pinned, repository.account] = image
-                return image
-            finally:
-                with self._lock:
-                    del self._resolving[key]
-
-        with self._lock:
-            if not operation.skips_cache and (image := self._resolved.get(key)):
-                return image
-            if key not in self._resolving:
-                self._resolving[key] = call_in_thread(ask_registry, "resolve")
-            future = self._resolving[key]
-        return future.result()
+        return self._resolver.resolve(
+            repository, reference.version, architecture, skips_cache=operation.skips_cache
+        )
 
     @contextlib.contextmanager
     def hold(

@@ -12,11 +12,12 @@ import functools
 import hashlib
 import io
 import itertools
+import re
 import socket
 import ssl
 import sys
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from typing import Annotated, Protocol
+from typing import Protocol
 from urllib.parse import urlencode, urljoin, urlsplit
 
 import msgspec
@@ -25,6 +26,8 @@ from msgspec.structs import replace
 from werkzeug.datastructures import WWWAuthenticate
 
 from accord.apps.workspaces.images.credentials import Login, find_login
+from accord.apps.workspaces.images.explanations import extract_explanation
+from accord.apps.workspaces.images.manifests import MANIFEST_TYPES, find_manifest
 from accord.apps.workspaces.images.references import (
     DOCKER_HUB,
     UPLOAD_ADVICE,
@@ -37,7 +40,7 @@ from accord.config import is_loopback
 from accord.core.model.errors import NotFound, PullFailed
 from accord.core.model.failures import exponential_delay
 from accord.core.model.ids import Digest
-from accord.core.model.images import MAX_IMAGE_DOCUMENT_BYTES, MAX_LAYERS, parse_image
+from accord.core.model.images import MAX_IMAGE_DOCUMENT_BYTES, parse_image
 from accord.core.model.network import is_public_address
 from accord.core.model.result import Content
 from accord.core.model.spec import Image
@@ -48,13 +51,8 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
-_ACCEPTED_TYPES = (
-    "application/vnd.oci.image.index.v1+json",
-    "application/vnd.oci.image.manifest.v1+json",
-    "application/vnd.docker.distribution.manifest.list.v2+json",
-    "application/vnd.docker.distribution.manifest.v2+json",
-    "*/*",
-)
+_ACCEPTED_TYPES = (*MANIFEST_TYPES, "*/*")
+_DIGEST_PATTERN = re.compile(r"sha256:[0-9a-f]{64}")
 _TIMEOUT_SECONDS = 30.0
 _OUTAGE_TIMEOUT_SECONDS = 120.0
 """A pull fails after this long without progress, or after the longer time if the registry asks to wait."""
@@ -64,6 +62,8 @@ _MAX_RETRY_SECONDS = 10.0
 _MAX_CORRUPT_DOWNLOADS = 4
 _MAX_REQUESTS_PER_OBJECT = 8
 _MAX_IDLE_CONNECTIONS = 64
+_MAX_ERROR_BODY_BYTES = 64 << 10
+_MAX_REASON_CHARS = 500
 _CHUNK_BYTES = 1 << 20
 _ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 _MAX_ZSTD_RATIO = 100
@@ -72,37 +72,12 @@ _ZSTD_OPTIONS: dict[int, int] = {zstd.DecompressionParameter.window_log_max: 25}
 """The decoder's window takes at most 32 MiB."""
 
 
-class _Platform(msgspec.Struct):
-    os: str
-    architecture: str
-
-
-class _Descriptor(msgspec.Struct, rename="camel", omit_defaults=True):
-    media_type: str
-    digest: Annotated[str, msgspec.Meta(pattern=r"^sha256:[0-9a-f]{64}\Z")]
-    size: Annotated[int, msgspec.Meta(gt=0, le=1 << 40)]
-    platform: _Platform | None = None
-
-    @property
-    def content(self) -> Content:
-        return Content(digest=Digest(self.digest.removeprefix("sha256:")), size=self.size)
-
-
-class _Index(msgspec.Struct):
-    manifests: tuple[_Descriptor, ...] = ()
-
-
-class _Manifest(msgspec.Struct):
-    config: _Descriptor
-    layers: Annotated[list[_Descriptor], msgspec.Meta(max_length=MAX_LAYERS)]
-
-
 class _Token(msgspec.Struct):
     token: str = ""
     access_token: str = ""
 
 
-class _Outage(Exception):
+class Outage(Exception):
     """A request may succeed later. ``retry_after`` is the seconds for which the registry asks to wait."""
 
     def __init__(self, reason: str, retry_after: float = 0.0) -> None:
@@ -116,6 +91,11 @@ class _Corrupt(ValueError):
 
 class _Missing(Exception):
     """The object does not exist, or is private. Registries do not tell which."""
+
+    def __init__(self, explanation: str) -> None:
+        super().__init__(explanation)
+        self.quotation = f' The registry says: "{explanation}".' if explanation else ""
+        """A sentence to append to another one, or empty."""
 
 
 class PullObserver(Protocol):
@@ -140,7 +120,7 @@ class _Retries:
         self._advanced_at = self._clock.monotonic()
         self._failures = 0
 
-    def wait(self, outage: _Outage) -> None:
+    def wait(self, outage: Outage) -> None:
         """Wait for the next attempt. Raises ValueError if that would be too late."""
         self._failures += 1
         delay = exponential_delay(self._failures, _MIN_RETRY_SECONDS, _MAX_RETRY_SECONDS)
@@ -172,6 +152,9 @@ class Repository:
         self._login = find_login(logins, f"{normalize_registry(host)}/{path}")
         self.account = f"{self._login.username if self._login else ''}@{sources[registry]}"
         """Who downloads from where. Repositories with the same account have the same permissions."""
+        password = self._login.password if self._login else ""
+        self.access_key = hashlib.sha256(repr((name, self.account, password)).encode()).hexdigest()
+        """Identifies the repository, its mirror and the login, including the password."""
         host = "registry-1.docker.io" if host == DOCKER_HUB else host
         scheme = "http" if is_loopback(urlsplit(f"//{host}").hostname or "") else "https"
         self._base_url = f"{scheme}://{host}/v2/{path}/"
@@ -179,38 +162,61 @@ class Repository:
         self._authorization = ""
 
     def resolve(
-        self, version: str, architecture: str, observer: PullObserver
-    ) -> tuple[Image, bytes]:
-        """Return the image with this tag or digest, and its manifest.
+        self,
+        version: str,
+        architecture: str,
+        observer: PullObserver,
+        *,
+        retries_outages: bool = True,
+    ) -> tuple[Image, tuple[bytes, ...]]:
+        """Return the image with this tag or digest, and its indexes followed by its manifest.
 
-        Raises NotFound, Invalid or PullFailed.
+        Raises NotFound, Invalid or PullFailed. Without ``retries_outages``, it also raises Outage.
         """
-        read = functools.partial(self._read_document, observer=observer)
+        read = functools.partial(
+            self._read_document, observer=observer, retries_outages=retries_outages
+        )
         try:
             with _translate_errors(self._name):
-                document = read(f"manifests/{version}")
-                if entries := msgspec.json.decode(document, type=_Index).manifests:
-                    document = read(f"manifests/{_choose_platform(entries, architecture).digest}")
-                manifest = msgspec.json.decode(document, type=_Manifest)
-                config = read(f"blobs/{manifest.config.digest}")
+                found = find_manifest(version, architecture, read)
         except _Missing as error:
-            alternative = (
-                "the registry rejects the login in workspaces.registry_credentials"
-                if self._login
-                else "it is private. For workspaces, an administrator can set workspaces.registry_credentials"
-            )
-            raise NotFound(
-                f"The image {self._name} ({version}) does not exist, or {alternative}. {UPLOAD_ADVICE}"
-            ) from error
+            raise self._describe_missing(version, error) from error
 
+        manifest, document = found.manifest, found.documents[-1]
         for layer in manifest.layers:  # as ``download`` delivers them
             layer.media_type = layer.media_type.removesuffix("+zstd")
 
         own = Content(digest=Digest(hashlib.sha256(document).hexdigest()), size=len(document))
         blobs = {str(d.content.digest): d.content for d in (manifest.config, *manifest.layers)}
-        documents = {own: msgspec.json.encode(manifest), manifest.config.content: config}
+        documents = {own: msgspec.json.encode(manifest), manifest.config.content: found.config}
         image = parse_image(own, "", (), blobs.__getitem__, documents.__getitem__)
-        return replace(image, repository=self._name, pulled_count=len(image.layers)), document
+        image = replace(image, repository=self._name, pulled_count=len(image.layers))
+        return image, found.documents
+
+    def find_digest(self, tag: str) -> str | None:
+        """Return the digest that a tag stands for, or None if a HEAD request does not tell.
+
+        Docker Hub does not count this as a pull. Raises NotFound, PullFailed, or Outage without a retry.
+        """
+        try:
+            with self._open(f"manifests/{tag}", {}, "HEAD") as response:
+                digest = response.headers.get("Docker-Content-Digest", "")
+        except _Missing as error:
+            raise self._describe_missing(tag, error) from error
+        except (ValueError, RecursionError, msgspec.DecodeError):
+            return None  # the registry may lack HEAD. Any other cause also fails ``resolve``
+        return digest if _DIGEST_PATTERN.fullmatch(digest) else None
+
+    def _describe_missing(self, version: str, error: _Missing) -> NotFound:
+        alternative = (
+            "the registry rejects the login in workspaces.registry_credentials"
+            if self._login
+            else "it is private. For workspaces, an administrator can set workspaces.registry_credentials"
+        )
+        return NotFound(
+            f"The image {self._name} ({version}) does not exist, or {alternative}.{error.quotation} "
+            f"{UPLOAD_ADVICE}"
+        )
 
     def download[T](
         self,
@@ -235,7 +241,7 @@ class Repository:
         except _Missing as error:
             raise PullFailed(
                 f"The registry no longer has the image {image.pinned_reference}, or no longer lets this "
-                "server read it. Push it again, or start from another image."
+                f"server read it.{error.quotation} Push it again, or start from another image."
             ) from error
 
     def _stream(self, layer: Content, observer: PullObserver) -> Generator[bytes]:
@@ -252,7 +258,7 @@ class Repository:
                     observer.note_received(layer, size)
                     yield chunk
                     retries.note_progress()
-            except _Outage as outage:
+            except Outage as outage:
                 retries.wait(outage)
         if digest.hexdigest() != layer.digest:
             raise _Corrupt("a layer has the wrong digest")
@@ -268,9 +274,9 @@ class Repository:
                     yield new
                 position += len(chunk)
         if position < layer.size:
-            raise _Outage("the registry has closed the connection")
+            raise Outage("the registry has closed the connection")
 
-    def _read_document(self, path: str, observer: PullObserver) -> bytes:
+    def _read_document(self, path: str, observer: PullObserver, *, retries_outages: bool) -> bytes:
         """Return a small body. If the path ends with a digest, the body has that digest."""
 
         def read() -> bytes:
@@ -286,17 +292,22 @@ class Repository:
         while True:
             try:
                 return _retry_corrupt(read, observer)
-            except _Outage as outage:
+            except Outage as outage:
+                if not retries_outages:
+                    raise
                 retries.wait(outage)
 
     @contextlib.contextmanager
-    def _open(self, path: str, headers: Mapping[str, str]) -> Iterator[urllib3.BaseHTTPResponse]:
-        """Yield a successful response, after any redirects. Raises _Outage, _Missing or ValueError."""
+    def _open(
+        self, path: str, headers: Mapping[str, str], method: str = "GET"
+    ) -> Iterator[urllib3.BaseHTTPResponse]:
+        """Yield a successful response, after any redirects. Raises Outage, _Missing or ValueError."""
         url = self._base_url + path
         may_authenticate = True
         for _ in range(_MAX_REQUESTS_PER_OBJECT):
             is_registry = urlsplit(url)[:2] == urlsplit(self._base_url)[:2]
-            with self._get(url, headers, self._authorization if is_registry else "") as response:
+            authorization = self._authorization if is_registry else ""
+            with self._request(method, url, headers, authorization) as response:
                 if location := response.get_redirect_location():
                     url = urljoin(url, location)
                 elif response.status == 401 and is_registry and may_authenticate:
@@ -305,9 +316,12 @@ class Repository:
                 elif (
                     response.status in (401, 403) and not is_registry
                 ):  # a signed URL may have expired
-                    raise _Outage(f"the registry's storage responds with status {response.status}")
+                    raise Outage(f"the registry's storage responds with status {response.status}")
+                elif response.status == 501 and method == "HEAD":
+                    raise ValueError("the registry does not implement HEAD")
                 else:
-                    _check_status(response)
+                    # The storage's errors may repeat a signed URL.
+                    self._check_status(response, may_quote=is_registry)
                     yield response
                     return
         raise ValueError("the registry redirects too often")
@@ -332,18 +346,48 @@ class Repository:
         url = realm_url
         for _ in range(_MAX_REQUESTS_PER_OBJECT):
             is_realm = urlsplit(url)[:2] == urlsplit(realm_url)[:2]
-            with self._get(url, {}, basic if is_realm else "") as response:
+            with self._request("GET", url, {}, basic if is_realm else "") as response:
                 if not (location := response.get_redirect_location()):
-                    _check_status(response)
+                    self._check_status(response, may_quote=is_realm)
                     return msgspec.json.decode(_read_small_body(response), type=_Token)
             url = urljoin(url, location)
         raise ValueError("the registry redirects too often")
 
+    def _check_status(self, response: urllib3.BaseHTTPResponse, *, may_quote: bool) -> None:
+        """Raise _Missing, Outage or ValueError unless the response is successful."""
+        if response.status in (200, 206):
+            return
+
+        explanation = self._read_explanation(response) if may_quote else ""
+        if response.status in (401, 403, 404):
+            raise _Missing(explanation)
+
+        reason = f"the registry responds with status {response.status}"
+        if explanation:
+            reason += f' ("{explanation}")'
+        if response.status in (408, 429) or response.status >= 500:
+            raise Outage(reason, _read_retry_after(response))
+        raise ValueError(reason)
+
+    def _read_explanation(self, response: urllib3.BaseHTTPResponse) -> str:
+        try:
+            body = response.read(_MAX_ERROR_BODY_BYTES)
+        except urllib3.exceptions.HTTPError:
+            return ""  # a body that is cut off must not turn a refusal into an outage
+
+        authorizations = [self._authorization]
+        passwords = []
+        if self._login:
+            authorizations.append(self._login.authorization)
+            passwords.append(self._login.password)
+        tokens = [authorization.partition(" ")[2] for authorization in authorizations]
+        return extract_explanation(body, [*passwords, *tokens])
+
     @contextlib.contextmanager
-    def _get(
-        self, url: str, headers: Mapping[str, str], authorization: str
+    def _request(
+        self, method: str, url: str, headers: Mapping[str, str], authorization: str
     ) -> Iterator[urllib3.BaseHTTPResponse]:
-        """Send one request. A network error, also while its body is read, raises _Outage."""
+        """Send one request. A network error, also while its body is read, raises Outage."""
         self._check_target(url)
         all_headers = {"Accept": ", ".join(_ACCEPTED_TYPES), **headers}
         if authorization:
@@ -351,7 +395,7 @@ class Repository:
 
         try:
             response = _open_pool(_find_proxy(url)).request(
-                "GET",
+                method,
                 url,
                 headers=all_headers,
                 timeout=_TIMEOUT_SECONDS,
@@ -369,7 +413,7 @@ class Repository:
             cause = error.__cause__ or error
             if any(isinstance(inner, ssl.SSLCertVerificationError) for inner in error.args):
                 raise ValueError(f"the registry's certificate is not trusted: {error}") from error
-            raise _Outage(f"the connection to the registry fails ({cause!s:.100})") from error
+            raise Outage(f"the connection to the registry fails ({cause!s:.100})") from error
 
     def _check_target(self, url: str) -> None:
         """Raise ValueError unless the URL is a listed registry's, or is HTTPS to a public host.
@@ -413,14 +457,12 @@ def _open_pool(proxy: urllib3.util.Url | None) -> urllib3.PoolManager:
     )
 
 
-def _check_status(response: urllib3.BaseHTTPResponse) -> None:
-    reason = f"the registry responds with status {response.status}"
-    if response.status in (401, 403, 404):
-        raise _Missing
-    if response.status in (408, 429) or response.status >= 500:
-        raise _Outage(reason, urllib3.Retry().get_retry_after(response) or 0.0)
-    if response.status not in (200, 206):
-        raise ValueError(reason)
+def _read_retry_after(response: urllib3.BaseHTTPResponse) -> float:
+    """Return the seconds for which the registry asks to wait, or 0 if it names no valid time."""
+    try:
+        return urllib3.Retry().get_retry_after(response) or 0.0
+    except urllib3.exceptions.InvalidHeader:
+        return 0.0
 
 
 def _read_small_body(response: urllib3.BaseHTTPResponse) -> bytes:
@@ -428,13 +470,6 @@ def _read_small_body(response: urllib3.BaseHTTPResponse) -> bytes:
     if response.read(1):  # this also notices a body that was cut off
         raise ValueError("its manifest or configuration is too large")
     return body
-
-
-def _choose_platform(entries: Sequence[_Descriptor], architecture: str) -> _Descriptor:
-    for entry in entries:
-        if entry.platform == _Platform("linux", architecture):
-            return entry
-    raise ValueError(f"it has no version for linux/{architecture}")
 
 
 def _retry_corrupt[T](download: Callable[[], T], observer: PullObserver) -> T:
@@ -481,5 +516,5 @@ def _translate_errors(name: str) -> Iterator[None]:
         yield
     except (ValueError, EOFError, RecursionError, msgspec.DecodeError, zstd.ZstdError) as error:
         raise PullFailed(
-            f"The image {name} could not be pulled: {str(error)[:300]}. {UPLOAD_ADVICE}"
+            f"The image {name} could not be pulled: {str(error)[:_MAX_REASON_CHARS]}. {UPLOAD_ADVICE}"
         ) from error
