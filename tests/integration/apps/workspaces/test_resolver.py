@@ -156,7 +156,7 @@ def test_a_refused_tag_is_forgotten_and_the_registry_is_quoted(node, status):
 def test_a_refusal_whose_body_is_cut_off_is_no_outage(node):
     node.registry.faults["latest"] = [
         fail_with(405),
-        *[lambda handler, _: handler.respond(403, b"{", {"Content-Length": 100})] * 2,
+        *[lambda handler, _: handler.respond(403, b"", {"Content-Length": 100})] * 2,
     ]
     with pytest.raises(NotFound):
         node.resolve_when_due()
