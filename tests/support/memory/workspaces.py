@@ -9,8 +9,9 @@ from __future__ import annotations
 import copy
 import itertools
 import threading
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from types import SimpleNamespace
+from typing import Any
 
 from accord.client import Conflict, Invalid, NotFound
 from accord.client.workspace_model import (
@@ -48,13 +49,15 @@ class _Program:
 
 
 class _Sandbox:
-    def __init__(self, generation: int, checkpoint: SimpleNamespace, numbers) -> None:
+    def __init__(
+        self, generation: int, checkpoint: SimpleNamespace, numbers: Iterator[int]
+    ) -> None:
         self.generation = generation
         self.files = dict(checkpoint.files)
         self.start_count = checkpoint.start_count
         self.started_keys = set(checkpoint.started_keys)
         self.programs: dict[str, _Program] = {}
-        self.replies: dict[str, object] = {}
+        self.replies: dict[str, Any] = {}
         self._numbers = numbers
 
     @property

@@ -367,7 +367,10 @@ def test_a_harness_that_reads_slowly_causes_no_record(run):
 
 
 def test_an_unexpected_exception_is_a_loss(run):
-    run.disturb(lambda *_: {}["missing"])
+    def fail(*_):
+        raise KeyError("missing")
+
+    run.disturb(fail)
 
     assert run.execute("exit 0") is None
     assert "KeyError" in run.read_records()[0]["cause"]
