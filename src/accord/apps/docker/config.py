@@ -1,4 +1,4 @@
-"""Reads the configuration of a container or an exec, and refuses each field that Accord cannot honour.
+"""Reads the configuration of a container, exec or network, and refuses each field that Accord cannot honour.
 
 The fields are those of Docker's Engine API 1.44. Go's clients send every field, so a zero value means unset.
 """
@@ -24,7 +24,6 @@ HOSTNAME = "box"
 LOOPBACK_ADDRESS = "127.0.0.1"
 _MAX_PROCESSES = 4096
 MAX_PORT = 65535
-_NETWORK_MODES = ("", "default", "bridge", "none")
 _SIGRTMIN = 34
 _SIGRTMAX = 64
 _NEUTRAL_VALUES: Mapping[str, tuple[object, ...]] = {
@@ -35,14 +34,18 @@ _NEUTRAL_VALUES: Mapping[str, tuple[object, ...]] = {
     "IpcMode": ("private",),
     "Runtime": ("runc",),
     "Hostname": (HOSTNAME,),
+    "IPAM": ({"Driver": "default"},),
+    "IPAMConfig": ({},),
+    "ConfigFrom": ({},),
+    "Scope": ("local",),
 }
 """The values that ask for what a workspace does anyway."""
-_CLIENT_FIELDS = ("Container", "ContainerIDFile", "Detach")
+_CLIENT_FIELDS = ("CheckDuplicate", "Container", "ContainerIDFile", "Detach")
 """The fields that Docker's daemon does not act on either."""
 COPY_ADVICE = "The container runs on another machine. Copy files with docker cp."
 NETWORK_ADVICE = (
-    "Use the default network, which reaches the server's sandbox.allowed_hosts, or --network none. "
-    "Run programs that talk to each other in one container."
+    "Create the container on the default network, which reaches the server's sandbox.allowed_hosts, on "
+    "none, or alone on a new one. Run programs that talk to each other in one container."
 )
 DOCKER_ADVICE = "Do without it, or run this job on a Docker engine."
 _REFUSALS = {
@@ -55,6 +58,9 @@ _REFUSALS = {
     "Devices": ("devices", DOCKER_ADVICE),
     "Privileged": ("privileged containers", DOCKER_ADVICE),
     "Links": ("links between containers", NETWORK_ADVICE),
+    "IPAM": ("a choice of addresses", DOCKER_ADVICE),
+    "IPAMConfig": ("a choice of addresses", DOCKER_ADVICE),
+    "Healthcheck": ("health checks", "Wait for the service in your first command instead."),
     "PublishAllPorts": ("publishing all ports", "Name each one with --publish."),
     "CpusetCpus": ("a choice of cores", "Use --cpus."),
     "CpuShares": ("CPU shares", "Use --cpus."),
@@ -180,19 +186,38 @@ class HostConfig(_Section, frozen=True, kw_only=True):
         ]
 
 
+class NetworkConfig(_Section, frozen=True, kw_only=True):
+    """A network."""
+
+    name: str = ""
+    driver: str = ""
+    internal: bool = False
+    attachable: bool = False
+    """Containers can attach to a bridge in any case."""
+    enable_ipv4: bool = msgspec.field(default=True, name="EnableIPv4")
+    labels: Mapping[str, str] = {}
+
+
+class Endpoint(_Section, frozen=True, kw_only=True):
+    """A container's settings for one network."""
+
+    aliases: tuple[str, ...] = ()
+
+
+class _NetworkingConfig(_Section, frozen=True, kw_only=True):
+    endpoints_config: Mapping[str, Mapping[str, Any] | None] = {}
+
+
 def parse_container(body: Mapping[str, Any], options: Options) -> tuple[Config, HostConfig]:
-    """Read the body of ``POST /containers/create``. Raises BadRequest."""
+    """Read the body of ``POST /containers/create``, apart from its endpoints. Raises BadRequest."""
     fields = dict(body)
     host_fields = dict(fields.pop("HostConfig", None) or {})
-    networking = fields.pop("NetworkingConfig", None) or {}
+    fields.pop("NetworkingConfig", None)
     if options.ignores_cap_add:
         host_fields.pop("CapAdd", None)
     host = _parse_section(host_fields, HostConfig)
     config = _parse_section(fields, Config)
-    endpoints = networking.get("EndpointsConfig", networking) or {}
-    for name in (host.network_mode, *endpoints):
-        if name not in _NETWORK_MODES or any((endpoints.get(name) or {}).values()):
-            raise Unsupported(f"the network {name} or its options", NETWORK_ADVICE)
+
     if host.shm_size > (host.memory or options.default_memory_bytes) // 2:
         raise Unsupported("more than half of the memory in /dev/shm (ShmSize)", "Raise --memory.")
     if host.pids_limit > _MAX_PROCESSES:
@@ -202,6 +227,28 @@ def parse_container(body: Mapping[str, Any], options: Options) -> tuple[Config, 
     host.list_ports()
     host.list_extra_hosts()
     return config, host
+
+
+def parse_endpoints(body: Mapping[str, Any]) -> dict[str, Endpoint]:
+    """Read the endpoints in the body of ``POST /containers/create``, by network. Raises BadRequest."""
+    fields = body.get("NetworkingConfig") or {}
+    if "EndpointsConfig" not in fields:  # docker-py's ``containers.run`` leaves this level out
+        fields = {"EndpointsConfig": fields}
+
+    endpoints = _parse_section(fields, _NetworkingConfig).endpoints_config
+    return {name: _parse_section(settings or {}, Endpoint) for name, settings in endpoints.items()}
+
+
+def parse_network(body: Mapping[str, Any]) -> NetworkConfig:
+    """Read the body of ``POST /networks/create``. Raises BadRequest."""
+    config = _parse_section(body, NetworkConfig)
+    if not config.name.strip():
+        raise BadRequest("A network needs a name.")
+    if config.driver not in ("", "bridge"):
+        raise Unsupported(f"the network driver {config.driver}", "Use bridge.")
+    if not config.enable_ipv4:
+        raise Unsupported("a network without IPv4 (EnableIPv4: false)", DOCKER_ADVICE)
+    return config
 
 
 def parse_exec(body: Mapping[str, Any]) -> ProcessConfig:

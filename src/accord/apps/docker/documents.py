@@ -1,4 +1,4 @@
-"""Images, containers, execs and files, as Docker's Engine API describes them."""
+"""Images, networks, containers, execs and files, as Docker's Engine API describes them."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from accord.apps.docker.container import Container
 from accord.apps.docker.execs import Exec
 from accord.apps.docker.images import Image
 from accord.apps.docker.lifecycle import DAEMON_ERROR_EXIT_CODE, Status
+from accord.apps.docker.networks import Membership, Network
 
 _GO_FILE_TYPES = {
     stat.S_IFDIR: 1 << 31,
@@ -66,7 +67,37 @@ def describe_image(image: Image, names: Sequence[str]) -> dict[str, Any]:
     }
 
 
-def summarize_container(container: Container) -> dict[str, Any]:
+def describe_network(network: Network, members: Sequence[Container]) -> dict[str, Any]:
+    config = network.config
+    return {
+        "Id": network.id,
+        "Name": network.name,
+        "Created": format_time(network.created_at),
+        "Scope": "local",
+        "Driver": config.driver or "bridge",
+        "EnableIPv6": False,
+        "IPAM": {"Driver": "default", "Options": None, "Config": []},
+        "Internal": config.internal,
+        "Attachable": config.attachable,
+        "Containers": {container.id: {"Name": container.name} for container in members},
+        "Options": {},
+        "Labels": config.labels,
+    }
+
+
+def _describe_endpoints(membership: Membership) -> dict[str, Any]:
+    # There is no address at which the client could reach a container.
+    return {
+        each.network.name: {
+            "NetworkID": each.network.id,
+            "Aliases": each.aliases or None,
+            "IPAddress": "",
+        }
+        for each in membership.attachments
+    }
+
+
+def summarize_container(container: Container, membership: Membership) -> dict[str, Any]:
     status = container.status
     texts = {Status.RUNNING: "Up", Status.EXITED: f"Exited ({container.exit_code})"}
     return {
@@ -83,11 +114,13 @@ def summarize_container(container: Container) -> dict[str, Any]:
             {"IP": address, "PrivatePort": port, "PublicPort": host_port, "Type": "tcp"}
             for port, address, host_port in (f.published for f in container.forwarders)
         ],
+        "HostConfig": {"NetworkMode": membership.mode},
+        "NetworkSettings": {"Networks": _describe_endpoints(membership)},
         "Mounts": [],
     }
 
 
-def describe_container(container: Container) -> dict[str, Any]:
+def describe_container(container: Container, membership: Membership) -> dict[str, Any]:
     ports: dict[str, list[dict[str, str]]] = {}
     for port, address, host_port in (f.published for f in container.forwarders):
         ports.setdefault(f"{port}/tcp", []).append({"HostIp": address, "HostPort": str(host_port)})
@@ -105,9 +138,14 @@ def describe_container(container: Container) -> dict[str, Any]:
         "Config": {**msgspec.to_builtins(container.config), "Hostname": HOSTNAME},
         "HostConfig": {
             **msgspec.to_builtins(container.host),
+            "NetworkMode": membership.mode,
             "LogConfig": {"Type": "json-file", "Config": {}},
         },
-        "NetworkSettings": {"Ports": ports, "IPAddress": "", "Networks": {}},
+        "NetworkSettings": {
+            "Ports": ports,
+            "IPAddress": "",
+            "Networks": _describe_endpoints(membership),
+        },
         "Mounts": [],
         "State": {
             "Status": container.status,

@@ -1,4 +1,4 @@
-"""The images, containers and execs of one run."""
+"""The images, networks, containers and execs of one run."""
 
 from __future__ import annotations
 
@@ -11,14 +11,16 @@ from pathlib import Path
 from typing import Any
 
 from cachetools import LRUCache
+from msgspec.structs import replace
 
-from accord.apps.docker.config import Options, parse_container, parse_exec
+from accord.apps.docker.config import Options, parse_container, parse_endpoints, parse_exec
 from accord.apps.docker.container import Container, EngineParts
 from accord.apps.docker.errors import BadRequest, Conflict, DaemonError, Missing
 from accord.apps.docker.execs import Exec
 from accord.apps.docker.gateway import Gateway, delete_each
 from accord.apps.docker.host_ports import HostPorts
 from accord.apps.docker.images import Images
+from accord.apps.docker.networks import Network, Networks
 from accord.apps.docker.records import Recorder
 from accord.system.clock import BackgroundLoop
 
@@ -44,6 +46,7 @@ class Engine:
         report: Callable[[str], None],
     ) -> None:
         self.images = Images(gateway)
+        self.networks = Networks(gateway.clock)
         self.clock = gateway.clock
         self.recorder = recorder
         self._parts = EngineParts(
@@ -79,6 +82,8 @@ class Engine:
 
     def create_container(self, name: str, platform: str, body: Mapping[str, Any]) -> Container:
         config, host = parse_container(body, self._parts.options)
+        membership = self.networks.resolve(host.network_mode, parse_endpoints(body))
+        host = replace(host, network_mode="default" if membership.has_route else "none")
         if name and not _NAME_PATTERN.fullmatch(name):
             raise BadRequest(
                 f"Invalid container name ({name}), only {_NAME_PATTERN.pattern} is allowed"
@@ -102,7 +107,11 @@ class Engine:
                 raise Conflict(
                     f'Conflict. The container name "/{name}" is already in use. Remove that container.'
                 )
+
+            lost_ids = {other.id for other in self._containers.values() if other.workspace.loss}
+            self.networks.check_vacant(membership, lost_ids)
             container = Container(name, image, config, host, self._parts)
+            self.networks.join(container.id, membership)
             self._containers[container.id] = container
         return container
 
@@ -119,6 +128,16 @@ class Engine:
         if len(matches) != 1:
             raise Missing(f"No such container: {name}")
         return matches[0]
+
+    def list_running_members(self, network: Network) -> list[Container]:
+        members = self.networks.list_members(network)
+        return [c for c in self.list_containers() if c.id in members and c.state.is_running]
+
+    def remove_network(self, name: str) -> None:
+        network = self.networks.find(name)
+        if not network.is_predefined and self.list_running_members(network):
+            raise Conflict(f"network {network.name} has active endpoints. Stop its container.")
+        self.networks.remove(network)
 
     def create_exec(self, container: Container, body: Mapping[str, Any]) -> Exec:
         container.get_process()
@@ -148,6 +167,7 @@ class Engine:
         with self._lock:
             if self._containers.pop(container.id, None) is None:
                 return
+            self.networks.leave(container.id)
             for exec_id in [e.id for e in self._execs.values() if e.container is container]:
                 self._removed_execs[exec_id] = self._execs.pop(exec_id)
 

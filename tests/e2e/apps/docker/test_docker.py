@@ -82,7 +82,11 @@ def test_what_it_cannot_honour_is_refused_by_name(daemon):
         "run -p 10.0.0.1:80:80 test true": "127.0.0.1",
         "run --platform linux/s390x test true": "linux/s390x",
         "run --cap-add SYS_ADMIN test true": "--ignore-cap-add",
-        "network create net": "networks",
+        "run --network container:other test true": "network container:other",
+        "run --health-cmd true test true": "health checks",
+        "network create --subnet 10.9.0.0/16 net": "a choice of addresses",
+        "network connect bridge other": "this operation on networks",
+        "volume create data": "volumes",
         "build - <<< 'FROM test'": "accord env create",
     }
     for command, advice in advice_by_command.items():
@@ -106,6 +110,36 @@ def test_a_refusal_names_its_container(daemon):
         ("refusal", "foreign", "registry.example/image"),
     ]
     assert records[0]["container_id"] == container_id
+
+
+def test_a_network_with_one_member_is_no_refusal(daemon):
+    daemon.run("docker network create --label project=a net; docker volume ls")
+    daemon.run("docker run -d --name box --network net --network-alias web test sleep 600")
+
+    assert daemon.run("docker network ls -f label=project=a --format {{.Name}}") == "net"
+    assert daemon.run("docker exec box grep -c -e 'web$' -e localhost /etc/hosts") == "3"
+    assert "active endpoints" in daemon.run("docker network rm net")
+    assert daemon.run("docker stop box; docker network rm net") == "box\nnet"
+    assert "not found" in daemon.run("docker start box")
+    assert daemon.finish() == (0, "")
+
+
+def test_a_member_of_an_internal_network_has_no_route(daemon):
+    daemon.run("docker network create outer; docker network create --internal inner")
+
+    script = "docker run --rm --network {} test ip route | grep -c default"
+    assert [daemon.run(script.format(name)) for name in ("outer", "inner")] == ["1", "0"]
+
+
+def test_a_second_member_is_refused_until_the_first_is_removed(daemon):
+    daemon.run("docker network create net; docker create --name first --network net test true")
+    run_second = "docker run --name second --network net test echo ran"
+
+    assert "a second container on the network net" in daemon.run(run_second)
+    assert daemon.run(f"docker rm first; {run_second}") == "first\nran"
+    assert [(each["event"], each["container"]) for each in daemon.read_records()] == [
+        ("refusal", "second")
+    ]
 
 
 def test_probing_is_no_refusal(daemon):
@@ -400,6 +434,16 @@ def test_a_start_that_the_harness_gives_up_is_named_with_the_setting(daemon, api
     code, report = daemon.finish()
     assert code == 69
     assert "environment.pull_timeout" in report
+
+
+def test_a_members_start_that_the_harness_gives_up_is_a_loss_too(daemon, api):
+    daemon.run(f"{START}; docker network create net")
+    with start_docker(daemon, "run", "-d", "--network", "net", "test", "true") as second:
+        poll_until(lambda: len(api.list_all()) == 2)
+        second.kill()
+
+    assert poll_until(lambda: list_events(daemon)) == ["loss"]
+    assert "stopped waiting for its start" in daemon.read_records()[0]["cause"]
 
 
 @pytest.mark.offline
