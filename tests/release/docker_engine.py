@@ -4,6 +4,7 @@ built from Debian's packages.
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import os
 import shutil
@@ -16,8 +17,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from accord import __version__
+from accord.programs.locate import install_directory
 from tests.support.chaos import network
-from tests.support.debian import CERTIFICATES, bootstrap_debian
+from tests.support.debian import CERTIFICATES, bootstrap_debian, unpack_packages
 from tests.support.mongodb_server import launch_server
 from tests.support.paths import ROOT
 from tests.support.requirements import require, skip_missing_dependency
@@ -27,6 +29,9 @@ DEPLOY = ROOT / "deploy"
 PROGRAMS = ("dockerd", "docker", "runc", "mmdebstrap", "iptables")
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 """Where Debian's Docker is; another one may come before it on PATH."""
+DOCKERD = Path("/usr/sbin/dockerd")
+NEWER_SUITE = "trixie"
+"""It has Docker 26. Debian 12 has 20.10, which is too old for Inspect."""
 SOURCES = Path("/etc/apt/sources.list.d/debian.sources")
 COMPOSE_PACKAGE = ("compose-go", "2.40.3")
 """Debian's Docker Compose is too old. This package's source archive has the program of Docker's."""
@@ -41,8 +46,9 @@ BUILD_TIMEOUT_SECONDS = 1200.0
 class Engine:
     """A private dockerd, and the commands that use it."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, dockerd: Path = DOCKERD) -> None:
         self.directory = directory
+        self._dockerd = dockerd
         self.socket = directory / "socket"
         self.host = ""
         """The address at which tests reach published ports, after ``isolate``."""
@@ -122,7 +128,7 @@ class Engine:
 
         argv = [
             *self.enter_network,
-            "/usr/sbin/dockerd",
+            str(self._dockerd),
             f"--host=unix://{self.socket}",
             f"--add-runtime=less={runtime}",
             "--default-runtime=less",
@@ -193,15 +199,32 @@ class Engine:
         base.unlink()
 
 
+def install_newer_dockerd() -> Path:
+    """Return the dockerd of ``NEWER_SUITE``, which uses this machine's containerd. It is downloaded once."""
+    require(*PROGRAMS)
+    cache = install_directory() / "tests" / f"dockerd-{NEWER_SUITE}"
+    cache.mkdir(parents=True, exist_ok=True)
+    dockerd = cache / "dockerd"
+
+    with (cache / ".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not dockerd.exists():
+            with tempfile.TemporaryDirectory(dir=cache) as staging:
+                root = Path(staging, "root")
+                unpack_packages(NEWER_SUITE, "amd64", root, "docker.io")
+                (root / "usr/sbin/dockerd").rename(dockerd)
+    return dockerd
+
+
 @contextmanager
-def open_engine() -> Iterator[Engine]:
+def open_engine(dockerd: Path = DOCKERD) -> Iterator[Engine]:
     """Yield a running engine on the machine's network, without images."""
     require(*PROGRAMS)
     if reason := network.probe_namespaces():
         skip_missing_dependency(reason)
     # a short name: the paths of its sockets have at most 108 characters
     directory = Path(tempfile.mkdtemp(prefix="acd", dir="/tmp"))
-    engine = Engine(directory)
+    engine = Engine(directory, dockerd)
     try:
         engine.start()
         yield engine
