@@ -29,13 +29,15 @@ def run_script(script: str, env: Mapping[str, str], cwd: Path | None = None) -> 
 
 
 class Daemon:
-    """Its command waits until ``finish``."""
+    """Its command waits until ``finish``.
+
+    A busy machine can delay any call, so delays are left out wherever a method's name does not include them.
+    """
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         assert process.stdout
         assert process.stderr
         self.process = process
-        self.read_warning = process.stderr.readline
         self.host = process.stdout.readline().strip()
         assert self.host, process.stderr.read()
         self._records_path = Path(process.stdout.readline().strip())
@@ -44,17 +46,31 @@ class Daemon:
     def run(self, script: str) -> str:
         return run_script(script, self.env)
 
-    def read_records(self) -> list[dict[str, Any]]:
+    def read_all_records(self) -> list[dict[str, Any]]:
         return [json.loads(line) for line in self._records_path.read_text().splitlines()]
 
+    def read_delays(self) -> list[dict[str, Any]]:
+        return [record for record in self.read_all_records() if record["event"] == "delay"]
+
+    def read_records(self) -> list[dict[str, Any]]:
+        return [record for record in self.read_all_records() if record["event"] != "delay"]
+
     def list_events(self) -> list[str]:
-        """Return its records' events, apart from delays, which a busy machine can cause at any time."""
-        return [record["event"] for record in self.read_records() if record["event"] != "delay"]
+        return [record["event"] for record in self.read_records()]
+
+    def read_warning(self) -> str:
+        """Return the next line of its standard error."""
+        assert self.process.stderr
+        return next(filter(_is_no_delay, iter(self.process.stderr.readline, "")), "")
 
     def finish(self) -> tuple[int, str]:
         """Return its exit code and its standard error."""
         _, stderr = self.process.communicate()
-        return self.process.returncode, stderr
+        return self.process.returncode, "".join(filter(_is_no_delay, stderr.splitlines(True)))
+
+
+def _is_no_delay(line: str) -> bool:
+    return not line.startswith("accord docker: delayed ")
 
 
 @contextmanager

@@ -112,7 +112,7 @@ def summarize_container(container: Container, membership: Membership) -> dict[st
         "Status": texts.get(status, status.capitalize()),
         "Ports": [
             {"IP": address, "PrivatePort": port, "PublicPort": host_port, "Type": "tcp"}
-            for port, address, host_port in (f.published for f in container.forwarders)
+            for port, address, host_port in (each.published for each in container.publishers)
         ],
         "HostConfig": {"NetworkMode": membership.mode},
         "NetworkSettings": {"Networks": _describe_endpoints(membership)},
@@ -122,7 +122,7 @@ def summarize_container(container: Container, membership: Membership) -> dict[st
 
 def describe_container(container: Container, membership: Membership) -> dict[str, Any]:
     ports: dict[str, list[dict[str, str]]] = {}
-    for port, address, host_port in (f.published for f in container.forwarders):
+    for port, address, host_port in (each.published for each in container.publishers):
         ports.setdefault(f"{port}/tcp", []).append({"HostIp": address, "HostPort": str(host_port)})
 
     loss = container.workspace.loss

@@ -111,6 +111,7 @@ class Engine:
             lost_ids = {other.id for other in self._containers.values() if other.workspace.loss}
             self.networks.check_vacant(membership, lost_ids)
             container = Container(name, image, config, host, self._parts)
+            container.own_names = membership.list_host_names(container.name, container.id)
             self.networks.join(container.id, membership)
             self._containers[container.id] = container
         return container

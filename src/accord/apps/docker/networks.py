@@ -14,14 +14,14 @@ import msgspec
 from accord.apps.docker.config import NETWORK_ADVICE, Endpoint, NetworkConfig
 from accord.apps.docker.container import make_id
 from accord.apps.docker.errors import BadRequest, Conflict, Missing, Unsupported
+from accord.client.workspace_model import HOST_NAME_PATTERN
 from accord.ports.clock import Clock
 
 _BRIDGE = "bridge"
 _NONE = "none"
 _DEFAULT_MODES = ("", "default")
 _RESERVED_NAMES = (_BRIDGE, _NONE, "default", "host")
-_HOST_NAME_PATTERN = re.compile(r"[^\s#]+")
-"""What /etc/hosts can hold."""
+_HOST_NAME_PATTERN = re.compile(HOST_NAME_PATTERN)
 _SHORT_ID_CHARS = 12
 
 

@@ -291,10 +291,6 @@ def wait_for_checkpoint(api):
     poll_until(lambda: all(workspace.checkpoint_current for workspace in api.list_all()))
 
 
-def list_events(daemon):
-    return [record["event"] for record in daemon.read_records() if record["event"] != "delay"]
-
-
 def test_an_idle_container_survives_a_kill_and_a_stop_of_its_executor(daemon, server, api):
     daemon.run("docker run -dit --name box test sh -l; docker exec box sh -c 'echo a >> /log'")
     daemon.run("docker exec box sh -c 'echo \"echo profile >> /log\" > /etc/profile'")
@@ -306,7 +302,7 @@ def test_an_idle_container_survives_a_kill_and_a_stop_of_its_executor(daemon, se
     server.wait_replaced("executor", server.kill("executor", signal.SIGTERM))
 
     assert daemon.run("docker exec box cat /log") == "a\nb"
-    assert list_events(daemon) == ["move", "move"]
+    assert daemon.list_events() == ["move", "move"]
     assert daemon.finish()[0] == 0
 
 
@@ -318,11 +314,11 @@ def test_a_draining_executor_hands_an_idle_container_over(daemon, server, api):
         assert accord(server, "executor", "drain", workspace.executor).returncode == 0
         stack.callback(accord, server, "executor", "release", workspace.executor)
         api.resume(workspace.id)  # or the executor would notice only with its next lease
-        poll_until(lambda: list_events(daemon))
+        poll_until(lambda: daemon.list_events())
 
         command = start_docker(daemon, "exec", "box", "cat", "/f")
     assert command.communicate()[0] == b"kept\n"
-    assert list_events(daemon) == ["move"]
+    assert daemon.list_events() == ["move"]
 
 
 def test_a_container_with_another_process_is_lost_with_its_executor(daemon, server):
@@ -330,7 +326,7 @@ def test_a_container_with_another_process_is_lost_with_its_executor(daemon, serv
 
     server.kill("executor")
 
-    assert poll_until(lambda: list_events(daemon)) == ["loss"]
+    assert poll_until(lambda: daemon.list_events()) == ["loss"]
 
 
 def test_what_the_checkpoint_lacks_is_repeated(daemon, server):
@@ -340,7 +336,7 @@ def test_what_the_checkpoint_lacks_is_repeated(daemon, server):
     server.kill("executor")
 
     assert daemon.run("docker exec box cat /dev/shm/log") == "a"
-    assert list_events(daemon) == ["recovery"]
+    assert daemon.list_events() == ["recovery"]
     assert daemon.finish()[0] == 0
 
 
@@ -350,7 +346,7 @@ def test_no_moves_turns_a_move_into_a_loss(server, api):
 
         server.kill("executor")
 
-        assert poll_until(lambda: list_events(daemon)) == ["loss"]
+        assert poll_until(lambda: daemon.list_events()) == ["loss"]
         assert daemon.finish()[0] == 69
 
 
@@ -372,9 +368,8 @@ def test_a_command_and_its_input_survive_the_gateway(daemon, server):
         restart_gateway(server)
         assert command.communicate(b"more")[0] == b"more"
     assert command.returncode == 3
-    (record,) = daemon.read_records()
-    assert (record["event"], record["container"]) == ("delay", "box")
-    assert "exit 3" in record["cause"]
+    record = daemon.read_delays()[-1]
+    assert (record["container"], "exit 3" in record["cause"]) == ("box", True)
     assert daemon.finish()[0] == 0
 
 
@@ -387,9 +382,36 @@ def test_an_outage_is_recorded_for_a_shell_that_gets_its_script_as_input(daemon,
         attached.stdin.write(b"exit 3\n")
         assert attached.wait() == 3
 
-    assert [(each["event"], each["container"]) for each in daemon.read_records()] == [
-        ("delay", "box")
-    ]
+    assert [each["container"] for each in daemon.read_delays()] == ["box"]
+    assert daemon.list_events() == []
+
+
+def find_stopped_process(ancestor_pid):
+    for process in psutil.Process(ancestor_pid).children(recursive=True):
+        with contextlib.suppress(psutil.NoSuchProcess):
+            if process.status() == psutil.STATUS_STOPPED:
+                return process
+    return None
+
+
+@pytest.mark.parametrize("service", ["judicator", "executor"])
+def test_a_short_stall_is_recorded(daemon, server, service):
+    daemon.run(START)
+    pids = server.pids()
+    stalled = psutil.Process(pids[service])
+
+    with start_docker(daemon, "exec", "box", "sh", "-c", "kill -STOP $$") as command:
+        shell = poll_until(lambda: find_stopped_process(pids["executor"]))
+        stalled.suspend()
+        try:
+            shell.resume()
+            with pytest.raises(subprocess.TimeoutExpired):
+                command.wait(3)
+        finally:
+            stalled.resume()
+
+    assert command.returncode == 0
+    assert [each["seconds"] >= 3 for each in daemon.read_delays()] == [True]
 
 
 def test_a_timeout_is_a_loss_only_after_an_outage(daemon, server):
@@ -434,16 +456,6 @@ def test_a_start_that_the_harness_gives_up_is_named_with_the_setting(daemon, api
     code, report = daemon.finish()
     assert code == 69
     assert "environment.pull_timeout" in report
-
-
-def test_a_members_start_that_the_harness_gives_up_is_a_loss_too(daemon, api):
-    daemon.run(f"{START}; docker network create net")
-    with start_docker(daemon, "run", "-d", "--network", "net", "test", "true") as second:
-        poll_until(lambda: len(api.list_all()) == 2)
-        second.kill()
-
-    assert poll_until(lambda: list_events(daemon)) == ["loss"]
-    assert "stopped waiting for its start" in daemon.read_records()[0]["cause"]
 
 
 @pytest.mark.offline

@@ -1,6 +1,7 @@
 """The daemon's HTTP, on a real socket."""
 
 import socket
+import threading
 
 from accord.apps.docker.server import Server
 from accord.system.clock import SystemClock
@@ -23,3 +24,25 @@ def test_a_long_wait_sends_one_interim_response_because_python_accepts_only_100(
             interim, final, _ = file.read().split(b"\r\n\r\n")
     assert interim == b"HTTP/1.1 100 Continue" + 100 * b" "
     assert final.startswith(b"HTTP/1.1 204 ")
+
+
+def test_a_request_without_a_thread_is_read_for_its_record(tmp_path, monkeypatch):
+    def refuse(_thread):
+        raise RuntimeError("can't start new thread")
+
+    failures = []
+    path = tmp_path / "s"
+    server = Server(
+        path, print, lambda request, _cause: failures.append(request.read_json()), SystemClock()
+    )
+    with server, socket.socket(socket.AF_UNIX) as client, monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", refuse)
+        client.connect(str(path))
+        client.sendall(b'POST /containers/create HTTP/1.1\r\nContent-Length: 8\r\n\r\n{"a": 1}')
+        server.handle_request()
+        with client.makefile("rb") as file:
+            response = file.read()
+
+    assert response.startswith(b"HTTP/1.1 500 ")
+    assert b"can't start new thread" in response
+    assert failures == [{"a": 1}]

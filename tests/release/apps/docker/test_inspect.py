@@ -21,9 +21,15 @@ from tests.support.running_server import RunningServer, clean_env
 pytestmark = [pytest.mark.timeout(900), pytest.mark.requires("mounts", "docker", "uid range")]
 
 INSPECT_VERSION = "0.3.299"
-CURRENT_COMPOSE = "5.5.1"
-INSPECTS_COMPOSE = "2.40.1"
-"""conda-forge's builds of Compose 5 report the version "dev", which Inspect rejects on any engine."""
+COMPOSE_VERSION = "5.5.1"
+COMPOSE_PLUGIN = """\
+#!/bin/sh
+case "$*" in
+*version*--format*) {program} "$@" | sed s/dev/v{version}/ ;;
+*) exec {program} "$@" ;;
+esac
+"""
+"""conda-forge's build calls its own version "dev", which Inspect rejects on any engine."""
 IMAGE = "python:3.12-bookworm"
 """The name in Inspect's generated file. The tests' image of this name has only busybox."""
 FILES = [
@@ -90,14 +96,18 @@ def daemon(server: RunningServer) -> Iterator[Daemon]:
         yield opened
 
 
-def prepare_project(
-    directory: Path, host: str, compose_file: str | None, version: str = CURRENT_COMPOSE
-) -> Mapping[str, str]:
+def prepare_project(directory: Path, host: str, compose_file: str | None) -> Mapping[str, str]:
     """Create a project that is also its user's home, and return the environment for its commands."""
-    programs = install_for_tests(f"docker-compose-{version}", f"docker-compose =={version}")
-    plugins = directory / ".docker/cli-plugins"
-    plugins.mkdir(parents=True)
-    (plugins / "docker-compose").symlink_to(programs / "docker-compose")
+    programs = install_for_tests(
+        f"docker-compose-{COMPOSE_VERSION}", f"docker-compose =={COMPOSE_VERSION}"
+    )
+    plugin = directory / ".docker/cli-plugins/docker-compose"
+    plugin.parent.mkdir(parents=True)
+    plugin.write_text(
+        COMPOSE_PLUGIN.format(program=programs / plugin.name, version=COMPOSE_VERSION)
+    )
+    plugin.chmod(0o755)
+
     if compose_file:
         (directory / "compose.yaml").write_text(compose_file)
     return clean_env(HOME=str(directory), DOCKER_HOST=host, COMPOSE_PROJECT_NAME="project")
@@ -118,7 +128,7 @@ def test_inspects_agent_sees_dockers_output_and_gets_its_scores(
 ) -> None:
     def evaluate(name: str, host: str) -> Any:
         directory = tmp_path / name
-        env = prepare_project(directory, host, compose_file, INSPECTS_COMPOSE)
+        env = prepare_project(directory, host, compose_file)
         argv = [programs / "python3", Path(__file__).with_name("inspect_task.py")]
         subprocess.run(argv, cwd=directory, env=env, stdin=subprocess.DEVNULL, check=True)
 

@@ -105,7 +105,7 @@ def run_episode(server, fault=None):
             results.append(perform(container, step))
             timer.join()
 
-        events = {record["event"] for record in daemon.read_records()}
+        events = set(daemon.list_events())
         daemon.finish()
 
     if fault:
@@ -128,7 +128,7 @@ def test_a_kill_while_the_model_thinks_changes_no_result(server, undisturbed, st
     results, events = run_episode(server, Fault(signal.SIGKILL, step, None))
 
     assert results == undisturbed
-    assert events - {"delay"} == {"move"}
+    assert events == {"move"}
 
 
 @pytest.mark.parametrize("step", range(len(STEPS)))
@@ -177,4 +177,5 @@ def test_a_command_runs_once_if_its_silent_executor_comes_back(server):
             server.kill("executor", signal.SIGCONT)
 
         assert result.result() == (0, (b"1\n2\n", None))
-        assert {record["event"] for record in daemon.read_records()} == {"move", "delay"}
+        assert daemon.list_events() == ["move"]
+        assert daemon.read_delays()

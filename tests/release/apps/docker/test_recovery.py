@@ -59,10 +59,6 @@ def run(daemon, script):
     return daemon.run(f"docker exec box sh -c {shlex.quote(script)}")
 
 
-def list_events(daemon):
-    return [record["event"] for record in daemon.read_records() if record["event"] != "delay"]
-
-
 def is_waiting_for_input(executor_pid):
     for process in psutil.Process(executor_pid).children(recursive=True):
         with contextlib.suppress(psutil.NoSuchProcess):
@@ -108,7 +104,8 @@ def test_each_call_takes_effect_once_and_in_order(daemon, server, tmp_path, numb
 
     assert result == (0, b"ready\nend")
     assert run(daemon, "cat /log").split() == ["held", "command", "input", "copied", "shared"]
-    assert [record["event"] for record in daemon.read_records()] == ["recovery", "delay"]
+    assert daemon.list_events() == ["recovery"]
+    assert "echo ready" in daemon.read_delays()[-1]["cause"]
     assert daemon.finish()[0] == 0
 
 
@@ -133,7 +130,7 @@ def test_a_call_that_does_not_repeat_is_a_loss(daemon, server, earlier, script, 
         server.kill("executor")
 
         assert process.wait() != 0
-    assert list_events(daemon) == ["recovery", "loss"]
+    assert daemon.list_events() == ["recovery", "loss"]
     assert cause in daemon.read_records()[-1]["cause"]
 
 
@@ -182,7 +179,7 @@ def test_a_call_that_depends_on_time_is_not_repeated(daemon, server, command, ca
     server.kill("executor")
 
     assert cause in run(daemon, "true")
-    assert list_events(daemon) == ["loss"]
+    assert daemon.list_events() == ["loss"]
 
 
 def test_a_command_with_half_of_its_input_is_not_repeated(daemon, server):
@@ -210,14 +207,14 @@ def test_a_move_does_not_drop_the_end_of_a_shells_input(server):
             server.kill("executor")
             process.communicate(timeout=60)
 
-        assert process.returncode == 0 or "loss" in list_events(daemon)
+        assert process.returncode == 0 or "loss" in daemon.list_events()
 
 
 def test_a_container_is_recovered_only_twice(daemon, server):
     exit_code, _ = interrupt(daemon, server, signals=[signal.SIGKILL] * 3)
 
     assert exit_code != 0
-    assert list_events(daemon) == ["recovery", "recovery", "loss"]
+    assert daemon.list_events() == ["recovery", "recovery", "loss"]
 
 
 def test_a_start_that_has_missed_a_loss_is_refused_after_the_restore(daemon, server, api):
