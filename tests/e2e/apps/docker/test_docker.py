@@ -356,7 +356,7 @@ def test_a_copy_that_fails_on_the_clients_disk_is_named(daemon):
     daemon.run("head -c 2M /dev/zero | docker cp - box:/")
     code, report = daemon.finish()
     assert code == 69
-    assert "PUT /containers/box/archive failed on this machine" in report
+    assert LOST + "infrastructure: accord docker failed on this machine" in report
 
 
 def test_a_command_and_its_input_survive_the_gateway(daemon, server):
