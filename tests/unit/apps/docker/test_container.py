@@ -299,6 +299,7 @@ def test_a_call_that_has_reached_this_machine_is_not_repeated(run, is_answered):
         assert run.container.recovery.forbid_repeats(0)
         return result if is_answered else lose_response(server, server.kill_executor)
 
+    run.server.take_checkpoint()
     run.disturb(connect)
     run.execute("echo asked >> /log")
     run.server.kill_executor()
@@ -358,10 +359,21 @@ def test_a_harnesss_timeout_is_a_loss_only_after_a_stall(run, process_seconds, e
 
 
 def test_a_harness_that_reads_slowly_causes_no_record(run):
-    harness: Any = Harness(b"input")
-    harness.send = lambda *_: run.clock.advance(5)
+    has_read = threading.Event()
 
-    run.execute("echo first; cat >> /log", harness=harness)
+    def read_slowly(*_):
+        run.clock.advance(5)
+        has_read.set()
+
+    def answer():
+        has_read.wait()
+        yield b"input"
+
+    harness: Any = Harness(b"")
+    harness.send = read_slowly
+    harness.receive = answer
+
+    run.execute("echo first; cat >> /log", b"", harness)
 
     assert run.read_records() == []
 
