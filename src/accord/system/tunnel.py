@@ -19,7 +19,7 @@ import struct
 import threading
 from collections.abc import Callable, Iterator
 
-from accord.system.clock import call_in_thread
+from accord.system.clock import SystemClock, call_in_thread
 
 MAX_CONNECTIONS = 64
 WINDOW_BYTES = 256 << 10
@@ -139,6 +139,10 @@ class _Connection:
 
         if self._is_broken or not self._has_peer_ended:
             reset_on_close(local)
+
+    def wait_for_end(self, timeout: float) -> None:
+        with self._changed:
+            self._changed.wait_for(lambda: not self.awaits_peer, timeout)
 
     def wait_for_close(self) -> None:
         with self._changed:
@@ -281,13 +285,25 @@ class Tunnel:
             del self._connections[number]
         self._send(encode_frame(Kind.CLOSE, number))
 
-    def close(self) -> bool:
-        """End all connections. Return whether that has cut off any data of the peer's programs."""
+    def _list_connections(self) -> list[_Connection]:
+        with self._lock:
+            return [*self._connections.values()]
+
+    @property
+    def has_senders(self) -> bool:
+        """Whether the peer may still send data on some connection."""
+        return any(connection.awaits_peer for connection in self._list_connections())
+
+    def drain(self, timeout: float) -> None:
+        """End the present connections, after waiting for up to ``timeout`` seconds for the peer's data."""
+        clock = SystemClock()
+        deadline = clock.monotonic() + timeout
+        for connection in self._list_connections():
+            connection.wait_for_end(max(0.0, deadline - clock.monotonic()))
+            connection.receive(Kind.CLOSE)
+
+    def close(self) -> None:
+        """End all connections, including later ones."""
         with self._lock:
             self._is_closed = True
-            connections = [*self._connections.values()]
-
-        has_cut = any(connection.awaits_peer for connection in connections)
-        for connection in connections:
-            connection.receive(Kind.CLOSE)
-        return has_cut
+        self.drain(0.0)

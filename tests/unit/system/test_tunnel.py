@@ -139,14 +139,26 @@ def test_a_refused_connection_ends_and_frees_its_place(ends):
 
 
 @pytest.mark.parametrize("has_ended", [True, False])
-def test_closing_tells_whether_it_has_cut_off_a_sender(ends, has_ended):
+def test_closing_ends_connections_with_and_without_a_sender(ends, has_ended):
     client, server = ends.connect()
     if has_ended:
         client.shutdown(socket.SHUT_WR)
         assert receive_all(server) == b""
 
-    assert ends.far.close() != has_ended
+    assert ends.far.has_senders != has_ended
+    ends.far.close()
     ends.wait_until_ended()
+
+
+def test_draining_delivers_what_a_program_has_sent_and_frees_its_place(ends):
+    client, server = ends.connect()
+    send_all(client, bytes(8 * WINDOW_BYTES))
+
+    draining = call_in_thread(lambda: ends.far.drain(30))
+
+    assert len(receive_all(server)) == 8 * WINDOW_BYTES
+    draining.result()
+    ends.wait_until_ended()  # although the server has not closed its side
 
 
 @pytest.mark.parametrize(

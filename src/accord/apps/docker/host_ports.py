@@ -65,7 +65,7 @@ class HostPorts:
             if connection:
                 connection.close()
             return self._refuse(port, "It belongs to an Accord server, or to a container.")
-        return connection or self._refuse(port, "Nothing listens there on the loopback address.")
+        return connection or self._refuse(port, "No server accepts it on the loopback address.")
 
     def _refuse(self, port: int, reason: str) -> socket.socket | None:
         if port not in self._reported_ports and len(self._reported_ports) < _MAX_WARNINGS:
@@ -87,8 +87,9 @@ def _find_local_port(url: str) -> int | None:
 
 
 def _connect_to_loopback(port: int) -> socket.socket | None:
-    """Return None if nothing listens. Raises OSError for any other failure of IPv4."""
-    with contextlib.suppress(ConnectionError):
+    """Return None if no server accepts the connection. Raises OSError for any other failure of IPv4."""
+    # A container can make this time out, by filling the server's queue.
+    with contextlib.suppress(ConnectionError, TimeoutError):
         return socket.create_connection((LOOPBACK_ADDRESS, port))
     with contextlib.suppress(OSError):  # the machine may have no IPv6
         return socket.create_connection(("::1", port))

@@ -109,6 +109,32 @@ def test_megabytes_pass_unchanged_in_both_directions(daemon, listener, port):
         assert command.stdout.read().split()[0].decode() == hashlib.sha256(data).hexdigest()
 
 
+def test_a_container_that_sends_and_exits_loses_no_bytes(daemon, listener, port):
+    script = f"head -c 1000000 /dev/zero > /f; exec nc {HOST} {port} -e cat /f"
+    argv = ["docker", "run", "--rm", "test", "sh", "-c", script]
+
+    with subprocess.Popen(argv, env=daemon.env), accept(listener) as peer:
+        assert len(receive_all(peer)) == 1_000_000
+
+
+def test_removing_an_idle_container_cuts_nothing(daemon):
+    for _ in range(4):
+        daemon.run(f"{START}; docker rm -f box")
+
+    assert daemon.finish() == (0, "")
+
+
+def test_an_outage_is_recorded_for_an_agent_in_the_background(daemon, server, listener, port):
+    daemon.run(f"{START}; docker exec -d box nc {HOST} {port} -e cat")
+
+    with accept(listener) as peer:
+        server.kill("gateway")
+        peer.sendall(b"echo")
+        assert peer.recv(4) == b"echo"
+
+    assert any("forwarded port" in record["cause"] for record in daemon.read_delays())
+
+
 def test_a_reset_does_not_pass_for_the_end_of_a_response(daemon, listener, port):
     daemon.run(START)
 

@@ -114,9 +114,6 @@ class Box:
             workspace, self.container, self.judicators, CLOCK, threading.Event()
         )
         cleanup.callback(checkpoints.close)
-        self.is_git_refreshed = refresh_git_indexes(
-            self.container, PATH, CLOCK, threading.Event(), git_timeout
-        )
 
         self.executor_stopping = threading.Event()
         self.instance = Instance(
@@ -130,12 +127,20 @@ class Box:
             ),
             fail=lambda error: pytest.fail(error.message),
             executor_stopping=self.executor_stopping,
+            refresh_git=lambda: refresh_git_indexes(self.container, PATH, CLOCK, git_timeout),
         )
         self._ids = (f"{workspace.generation}-{number}" for number in itertools.count())
 
     def start(self, command, user="root"):
         start = Start(argv=("bash", "-ec", command), cwd="/tmp", user=user, text=command)
         return self.instance.perform(next(self._ids), start).id
+
+    def has_git_timed_out(self):
+        started = self.instance.perform(
+            next(self._ids), Start(argv=("true",), cwd="/", user="root")
+        )
+        self.wait(started.id)
+        return started.has_git_timed_out
 
     def start_idle(self, *argv):
         start = Start(argv=argv, cwd="/tmp", user="root", has_stdin=True, is_idle=True)
@@ -361,7 +366,9 @@ def test_a_checkpoint_reproduces_the_files(box, create, world, steps):
 
 
 COMMIT = "git -c user.name=A -c user.email=a@example.org commit -q"
-REPOSITORY = f"git init -q r; cd r; echo 1 | tee a > b; touch -t 200101010101 a b; git add .; {COMMIT} -m 1"
+REPOSITORY = (
+    f"git init -q r; cd r; echo 1 | tee a > b; touch -t 200101010101 a b; git add .; {COMMIT} -m 1"
+)
 LIST_FILES = "find /tmp -mindepth 1 -printf '%p %m %U %G %T@\\n' | sort"
 
 
@@ -428,7 +435,7 @@ def test_a_refresh_runs_nothing_else_and_skips_what_it_cannot_open(box, create, 
 
     moved = move(box, create, world)
 
-    assert moved.is_git_refreshed
+    assert not moved.has_git_timed_out()
     assert moved.run(LIST_FILES) == files
 
 
@@ -441,9 +448,21 @@ def test_a_git_that_hangs_is_ended_and_leaves_no_lock(box, create, world):
 
     moved = move(box, create, world, git_timeout=0.5)
 
-    assert not moved.is_git_refreshed
+    assert moved.has_git_timed_out()
     assert moved.run("ls r/.git | grep index") == "index\n"
     poll_until(lambda: moved.instance.observe().has_only_files)
+
+
+@pytest.mark.requires("git")
+def test_a_download_runs_nothing_of_the_workspace(box, create, world):
+    git = f"{HOST_BIN_DIR}/git"
+    box.run(f"{REPOSITORY}; printf '#!/bin/sh\\ntouch /tmp/ran' > {git}; chmod +x {git}")
+    moved = move(box, create, world)
+
+    download = Start(argv=("ls",), cwd="/tmp", user="root", is_read_only=True)
+
+    assert moved.wait(moved.instance.perform("download", download).id)[0] == "r\n"
+    assert moved.run("ls") == "r\nran\n"
 
 
 @pytest.mark.requires("git")

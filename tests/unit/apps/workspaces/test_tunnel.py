@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+import threading
 from typing import Any
 
 import pytest
@@ -13,7 +14,6 @@ from accord.core.model.errors import Invalid, SandboxError, TooLarge
 from accord.sandbox.cpu_throttle import CpuThrottle
 from accord.system.clock import SystemClock, call_in_thread
 from accord.system.tunnel import Kind, decode_frames, encode_frame
-from tests.support.waiting import poll_until
 
 CLOCK = SystemClock()
 PORT = 8000
@@ -81,13 +81,30 @@ def test_a_client_that_gives_credit_but_does_not_read_fills_only_the_buffer(tunn
         program.sendall(bytes(4 << 20))
 
 
-def test_a_connection_that_the_executor_cannot_serve_ends_the_container(tunnel, connect, failures):
+def test_a_connection_waits_for_descriptors(tunnel, connect, failures):
     connect()
-    tunnel.read(0, 30)
+    offset = tunnel.read(0, 30).next_offset
 
     connect()
+    write(tunnel, encode_frame(Kind.CLOSE, 0))
 
-    assert "failed to forward" in poll_until(lambda: failures)[0].message
+    frames = b""
+    while encode_frame(Kind.OPEN, 1, PORT) not in frames:
+        output = tunnel.read(offset + len(frames), 30)
+        frames += output.chunks[0][1]
+    assert frames == encode_frame(Kind.CLOSE, 0) + encode_frame(Kind.OPEN, 1, PORT)
+    assert not failures
+
+
+def test_a_connection_without_a_thread_ends_the_container(tunnel, failures, monkeypatch):
+    def refuse(_thread):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(threading.Thread, "start", refuse)
+    with Accepted(socket.AF_UNIX) as accepted:
+        tunnel.relay(accepted)
+
+    assert "failed to forward" in failures[0].message
 
 
 @pytest.mark.parametrize(

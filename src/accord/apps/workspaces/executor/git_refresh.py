@@ -7,7 +7,6 @@ import json
 import os
 import select
 import signal
-import threading
 
 from accord.core.model.errors import Invalid
 from accord.ports.clock import Clock
@@ -25,19 +24,18 @@ def refresh_git_indexes(
     container: Container,
     search_path: str,
     clock: Clock,
-    cancel: threading.Event,
     timeout: float = TIMEOUT_SECONDS,
 ) -> bool:
     """Return False if the time has run out. An index that fails in any other way is skipped.
 
-    No other process may run. ``search_path`` is the container's PATH. Raises SandboxError if the container
+    ``search_path`` is the container's PATH. Raises SandboxError if the container
     has ended.
     """
     deadline = clock.monotonic() + timeout
     while (seconds := deadline - clock.monotonic()) > 0:
         with contextlib.suppress(Invalid, JobFailed), contextlib.ExitStack() as stack:
             index, _ = container.request("take_git_index")
-            if index is None or cancel.is_set():
+            if index is None:
                 return True
 
             owner, git_dir, work_tree = index
@@ -57,17 +55,15 @@ def refresh_git_indexes(
             for fd in fds:
                 stack.callback(os.close, fd)
 
-            _wait_for_helper(container, fds[0], clock, cancel, deadline + _CLEANUP_SECONDS)
-            # The container's git is untrusted, and may have stopped the helper or left a process.
-            container.request("signal", pid=pid, number=int(signal.SIGKILL), scope="workspace")
+            _wait_for_helper(container, fds[0], clock, deadline + _CLEANUP_SECONDS)
+            # The container's git is untrusted, and may have stopped the helper.
+            container.request("signal", pid=pid, number=int(signal.SIGKILL))
     return False
 
 
-def _wait_for_helper(
-    container: Container, status_fd: int, clock: Clock, cancel: threading.Event, deadline: float
-) -> None:
+def _wait_for_helper(container: Container, status_fd: int, clock: Clock, deadline: float) -> None:
     poll = select.poll()
     poll.register(status_fd, select.POLLIN)
-    while not (poll.poll(_POLL_MILLISECONDS) or cancel.is_set() or clock.monotonic() > deadline):
-        if not container.has_cgroup:  # the host's watcher does not know the container yet
+    while not (poll.poll(_POLL_MILLISECONDS) or clock.monotonic() > deadline):
+        if not container.has_cgroup:  # the host's watcher leaves an idle container alone
             container.enforce_memory_limit()

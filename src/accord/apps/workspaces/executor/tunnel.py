@@ -5,6 +5,7 @@ The client reads and writes its frames like the streams of a process, whose ID i
 
 from __future__ import annotations
 
+import contextlib
 import socket
 import threading
 from collections import deque
@@ -22,6 +23,7 @@ _MAX_BUFFERED_FRAMES = 1024
 _LINGER_SECONDS = 0.001
 """How long a read waits after the first frame. A new connection's request then usually comes with it."""
 _FLUSH_TIMEOUT_SECONDS = 2.0
+_RESERVE_RETRY_SECONDS = 0.1
 
 
 class WorkspaceTunnel:
@@ -51,12 +53,25 @@ class WorkspaceTunnel:
 
     def relay(self, connection: socket.socket) -> None:
         """Serve a program's connection to the client's machine, until it ends."""
-        try:
-            with self._descriptors.reserve_connection():
+        with contextlib.ExitStack() as stack:
+            self._wait_for_descriptors(stack)
+            try:
                 self._tunnel.open(connection.getsockname()[1], connection)
-        except (Unavailable, RuntimeError, MemoryError) as error:  # no descriptor, or no thread
-            # The program's error would otherwise pass for its own.
-            self._fail(SandboxError(f"Its executor has failed to forward a connection: {error}"))
+            except (RuntimeError, MemoryError) as error:  # no thread can start
+                # The program's error would otherwise pass for its own.
+                self._fail(
+                    SandboxError(f"Its executor has failed to forward a connection: {error}")
+                )
+
+    def _wait_for_descriptors(self, stack: contextlib.ExitStack) -> None:
+        """One connection always has them, so the wait ends when the workspace's others have."""
+        while not self._closed.is_set():
+            try:
+                stack.enter_context(self._descriptors.reserve_connection())
+            except Unavailable:
+                self._clock.wait_event(self._closed, _RESERVE_RETRY_SECONDS)
+            else:
+                return
 
     def _buffer(self, frame: bytes) -> None:
         with self._changed:

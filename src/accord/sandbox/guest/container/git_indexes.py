@@ -99,7 +99,7 @@ def refresh_index(
 ) -> None:
     """Refresh an index with the container's own git. Raises OSError, also after ``timeout`` seconds.
 
-    This runs in a helper, as the index's owner. It kills all other processes of that user.
+    This runs in a helper, as the index's owner.
     """
     index = f"{git_dir}/index"
     git = _find_git(search_path)
@@ -119,7 +119,6 @@ def refresh_index(
             _run([*argv, *options, *_REFRESH], env)
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
-        _kill_children()
         with contextlib.suppress(FileNotFoundError):  # only a git that was killed leaves it
             os.unlink(f"{index}.lock")
 
@@ -168,7 +167,7 @@ def _run(argv: list[str], env: dict[str, str]) -> tuple[int, bytes]:
         (os.POSIX_SPAWN_DUP2, write_fd, 1),
         (os.POSIX_SPAWN_DUP2, 0, 2),
     ]
-    pid = os.posix_spawn(argv[0], argv, env, file_actions=streams)
+    pid = os.posix_spawn(argv[0], argv, env, file_actions=streams, setsid=True)
     os.close(write_fd)
 
     # At the memory limit, the kernel must kill git, and not the agent. It may have ended already.
@@ -178,15 +177,14 @@ def _run(argv: list[str], env: dict[str, str]) -> tuple[int, bytes]:
     ):
         score.write(b"1000")
 
-    with open(read_fd, "rb") as pipe:
-        output = pipe.read(_MAX_OUTPUT_BYTES)
-    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), output
-
-
-def _kill_children() -> None:
-    with contextlib.suppress(ProcessLookupError, ChildProcessError):  # there are none
-        os.kill(-1, signal.SIGKILL)
-        os.wait()
+    try:
+        with open(read_fd, "rb") as pipe:
+            output = pipe.read(_MAX_OUTPUT_BYTES)
+        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+    finally:
+        os.killpg(pid, signal.SIGKILL)  # after a timeout, or what it has left behind
+        status = os.waitpid(pid, 0)[1]
+    return os.waitstatus_to_exitcode(status), output
 
 
 def _raise_timeout(*_: object) -> NoReturn:
