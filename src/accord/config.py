@@ -17,7 +17,7 @@ import re
 import socket
 import sys
 import tomllib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, ClassVar, Self, get_args, get_origin
@@ -690,14 +690,19 @@ def load(
     env: Mapping[str, str],
     overrides: Mapping[str, Any],
     defaults: Mapping[str, Any] = MappingProxyType({}),
+    *,
+    convert: Callable[[dict[str, Any]], None] = lambda _values: None,
 ) -> Settings:
     """Merge and validate the file, the environment and the overrides. Raises Invalid, naming the setting.
 
-    ``defaults`` replace the built-in values of settings that none of these gives.
+    ``defaults`` replace the built-in values of settings that none of these gives. ``convert`` may change the
+    file's values first.
     """
     layers = [("the environment", _from_env(env)), ("the command line", overrides)]
     if path is not None:
-        layers.insert(0, (str(path), _read_file(path)))
+        from_file = _read_file(path)
+        convert(from_file)
+        layers.insert(0, (str(path), from_file))
 
     values: dict[str, Any] = {}
     for source, given in layers:

@@ -199,7 +199,10 @@ def load_server_settings(
 
     judicator_config = layout.config_file("judicator")
     if _is_cluster_node(judicator_config):
-        settings = load(judicator_config, {}, {})
+        from accord.stores.old_formats.node_settings import convert_node_settings
+
+        # The file is from the node's last start, which may have been with an earlier version.
+        settings = load(judicator_config, {}, {}, convert=convert_node_settings)
     elif not store_path(settings).exists():
         missing = f"There is no Accord server in {settings.data}"
         if not create:

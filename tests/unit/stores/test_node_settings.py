@@ -6,7 +6,7 @@ import pytest
 
 from accord import config
 from accord.core.model.errors import Invalid
-from accord.stores.old_formats.node_settings import migrate_node_settings
+from accord.stores.old_formats.node_settings import convert_node_settings, migrate_node_settings
 
 
 def load(tmp_path, **groups):
@@ -43,3 +43,12 @@ def test_isolate_tests_is_dropped_from_a_generated_file_and_refused_elsewhere(tm
     path.write_text(f"[gateway]\nisolate_tests = {json.dumps(value)}\n")
     with pytest.raises(Invalid, match=r"no setting gateway\.isolate_tests.*Remove it"):
         config.load(path, {}, {})
+
+
+def test_a_command_reads_the_settings_with_which_an_earlier_version_has_started(tmp_path):
+    path = tmp_path / "judicator.settings.json"
+    path.write_text(json.dumps({"gateway": {"isolate_tests": False, "port": 7100}}))
+
+    settings = config.load(path, {}, {}, convert=convert_node_settings)
+
+    assert settings.gateway.port == 7100

@@ -42,12 +42,13 @@ def migrate_node_settings(path: Path) -> None:
     except msgspec.MsgspecError:
         return  # loading the settings reports it
 
-    _convert(values)
+    convert_node_settings(values)
     if values != msgspec.json.decode(text):
         replace_file(path, msgspec.json.format(msgspec.json.encode(values), indent=2))
 
 
-def _convert(values: dict[str, Any]) -> None:
+def convert_node_settings(values: dict[str, Any]) -> None:
+    """Bring the values of a generated file up to date."""
     judicator = values.get("judicator", {})
     if "max_users_per_teacher" in judicator:  # 0.2
         values["courses"] = {"max_users_per_teacher": judicator.pop("max_users_per_teacher")}
