@@ -8,7 +8,7 @@ import shlex
 import subprocess
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -136,32 +136,69 @@ def read_report(directory: Path) -> Any:
     return {**json.loads(summary.read_text()), "instances": instances}
 
 
+class _ModelServer(ThreadingHTTPServer):
+    request_queue_size = 1024
+    """A hundred agents may connect at once."""
+
+
+def _make_message(script: Sequence[str], step: int) -> tuple[dict[str, Any], str]:
+    """Return the model's message in this step, and its finish reason."""
+    if step == len(script):
+        return {"role": "assistant", "content": "Done."}, "stop"
+
+    function = {"name": "bash", "arguments": json.dumps({"command": script[step]})}
+    call = {"index": 0, "id": f"call-{step}", "type": "function", "function": function}
+    return {"role": "assistant", "content": "", "tool_calls": [call]}, "tool_calls"
+
+
 @contextmanager
 def serve_model(
     scripts: Mapping[str, Sequence[str]], think: Callable[[], None] = lambda: None
 ) -> Iterator[str]:
-    """Yield the URL of a chat API. It replies with the next command of the script that the prompt names."""
+    """Yield the URL of a chat API. It replies with the next command of the script that the prompt names.
+
+    After the last command, it replies with text. ``think`` is called before each reply.
+    """
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self):
-            messages = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["messages"]
+            request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            messages = request["messages"]
             (name,) = (name for name in scripts if name in str(messages[1]["content"]))
             step = sum(message["role"] == "assistant" for message in messages)
-            function = {"name": "bash", "arguments": json.dumps({"command": scripts[name][step]})}
-            call = {"id": f"call-{step}", "type": "function", "function": function}
-            message = {"role": "assistant", "content": "", "tool_calls": [call]}
-            choice = {"index": 0, "finish_reason": "tool_calls", "message": message}
+            message, finish_reason = _make_message(scripts[name], step)
+
+            choice = {"index": 0, "finish_reason": finish_reason}
+            if request.get("stream"):
+                content_type = "text/event-stream"
+                head = {
+                    "id": "reply",
+                    "object": "chat.completion.chunk",
+                    "created": 0,
+                    "model": MODEL,
+                }
+                chunk = json.dumps({**head, "choices": [{**choice, "delta": message}]})
+                body = f"data: {chunk}\n\ndata: [DONE]\n\n"
+            else:
+                content_type = "application/json"
+                body = json.dumps({"choices": [{**choice, "message": message}]})
 
             think()
-            self.send_response(200)
-            self.send_header("Content-Type", "application/json")
+            with suppress(ConnectionError):  # a test may have killed the agent meanwhile
+                self.send_response(200)
+                self.send_header("Content-Type", content_type)
+                self.end_headers()
+                self.wfile.write(body.encode())
+
+        def do_GET(self):
+            """Clients look up the model's context window, and do without it."""
+            self.send_response(404)
             self.end_headers()
-            self.wfile.write(json.dumps({"choices": [choice]}).encode())
 
         def log_request(self, code="-", size="-"):
             """A line for each turn would bury a benchmark's figures."""
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    with _ModelServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever).start()
         try:
             yield f"http://127.0.0.1:{server.server_port}/v1"
