@@ -65,10 +65,10 @@ def run_command(cluster: RunningCluster, *arguments: str) -> None:
     subprocess.run([*ACCORD, *arguments], env=env, stdout=subprocess.DEVNULL, check=True)
 
 
-def pull_everywhere(cluster: RunningCluster, api: WorkspaceClient) -> None:
+def pull_everywhere(cluster: RunningCluster, api: WorkspaceClient, image: str) -> None:
     """Let each executor have the image, as it would after a training run's first steps."""
     for _ in EXECUTORS:
-        workspace = api.create(INSTANCE.name)
+        workspace = api.create(image)
         api.delete(workspace.id)
         run_command(cluster, "executor", "drain", workspace.executor)
 
@@ -186,7 +186,7 @@ def main(fault: str, count: str = "100") -> int:
             cluster.start()
             with Client(cluster.url) as client:
                 api = WorkspaceClient(client)
-                pull_everywhere(cluster, api)
+                pull_everywhere(cluster, api, INSTANCE.name)
                 with start_harness(cluster, directory, model_url) as harness:
                     inject_faults(fault, cluster, api, harness)
         finally:
