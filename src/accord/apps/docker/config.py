@@ -22,6 +22,8 @@ from accord.system.linux_constants import SIGNAL_NAMES
 HOSTNAME = "box"
 """The host name of every workspace."""
 LOOPBACK_ADDRESS = "127.0.0.1"
+LISTEN_BACKLOG = 65535
+"""The kernel lowers it to its own limit. ``socket.SOMAXCONN`` is only 128 in some builds of Python."""
 _MAX_PROCESSES = 4096
 MAX_PORT = 65535
 _SIGRTMIN = 34

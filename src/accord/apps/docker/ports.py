@@ -8,7 +8,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 
-from accord.apps.docker.config import PublishedPort
+from accord.apps.docker.config import LISTEN_BACKLOG, PublishedPort
 from accord.apps.docker.errors import DaemonError
 from accord.apps.docker.host_ports import HostPorts
 from accord.apps.docker.outages import OpenCalls
@@ -46,7 +46,7 @@ class PortPublisher:
                 self._listener.bind((wanted.host_address, wanted.host_port))
                 self.published = wanted._replace(host_port=self._listener.getsockname()[1])
                 stack.enter_context(host_ports.protect(self.published.host_port))
-                self._listener.listen(socket.SOMAXCONN)
+                self._listener.listen(LISTEN_BACKLOG)
             except OSError as error:
                 raise DaemonError(
                     f"Bind for {wanted.host_address}:{wanted.host_port} failed: {error.strerror}"

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import IO, Any
 from urllib.parse import parse_qsl, unquote
 
+from accord.apps.docker.config import LISTEN_BACKLOG
 from accord.apps.docker.errors import BadRequest, DaemonError, describe_own_failure
 from accord.apps.docker.workspace import MAX_INPUT_BYTES
 from accord.core.model.failures import exponential_delay
@@ -46,7 +47,7 @@ class Server(socketserver.ThreadingUnixStreamServer):
     """
 
     daemon_threads = True
-    request_queue_size = socket.SOMAXCONN
+    request_queue_size = LISTEN_BACKLOG
 
     def __init__(
         self,

@@ -1,5 +1,6 @@
 """The daemon's HTTP, on a real socket."""
 
+import contextlib
 import socket
 import threading
 
@@ -46,3 +47,15 @@ def test_a_request_without_a_thread_is_read_for_its_record(tmp_path, monkeypatch
     assert response.startswith(b"HTTP/1.1 500 ")
     assert b"can't start new thread" in response
     assert failures == [{"a": 1}]
+
+
+def test_hundreds_of_clients_can_connect_before_the_first_is_served(tmp_path):
+    path = tmp_path / "s"
+    with Server(path, print, print, SystemClock()), contextlib.ExitStack() as stack:
+        codes = set()
+        for _ in range(300):
+            client = stack.enter_context(socket.socket(socket.AF_UNIX))
+            client.setblocking(False)  # as in the docker command, which fails at a full queue
+            codes.add(client.connect_ex(str(path)))
+
+    assert codes == {0}
