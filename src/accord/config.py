@@ -25,6 +25,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from accord.client.text import BadText, read_text
 from accord.core.model import units
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS
@@ -993,11 +994,13 @@ def dump(settings: Settings, *, has_secrets: bool = True) -> str:
 
 def _read_file(path: Path) -> dict[str, Any]:
     try:
-        text = path.read_text(encoding="utf-8")
+        text = read_text(path)
         parsed = msgspec.json.decode(text) if path.suffix == ".json" else tomllib.loads(text)
     except OSError as error:
         raise config_error(f"Cannot read {path}: {error.strerror}.") from error
-    except (tomllib.TOMLDecodeError, msgspec.DecodeError, UnicodeDecodeError) as error:
+    except BadText as error:
+        raise config_error(str(error)) from error
+    except (tomllib.TOMLDecodeError, msgspec.DecodeError) as error:
         raise config_error(f"{path} cannot be parsed: {error}.") from error
     if not isinstance(parsed, dict):
         raise config_error(f"{path} must hold a table.")

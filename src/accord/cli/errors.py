@@ -94,6 +94,7 @@ def report_error(error: Exception) -> int:
         Unreachable,
         Unschedulable,
     )
+    from accord.client.text import BadText
     from accord.core.model.errors import AccordError
 
     if isinstance(error, Unauthenticated):
@@ -113,7 +114,7 @@ def report_error(error: Exception) -> int:
         print_error(error.message)
         return EXIT_UNAVAILABLE if isinstance(error, Unreachable | Unavailable) else EXIT_FAILURE
 
-    if isinstance(error, AccordError | BootError | CliError):
+    if isinstance(error, AccordError | BadText | BootError | CliError):
         print_error(error.message if isinstance(error, AccordError) else str(error))
         for note in getattr(error, "__notes__", ()):
             print(f"  {escape_unprintable(' '.join(note.split()))}", file=sys.stderr)

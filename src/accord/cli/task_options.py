@@ -34,6 +34,7 @@ from accord.cli.options import (
 from accord.cli.task_fields import SETTABLE_FIELDS, merge_fields, parse_assignment
 from accord.client import load_cases
 from accord.client.programs import load_checker
+from accord.client.text import read_text
 from accord.config import field_docs
 from accord.core.model.limits import Limits
 from accord.core.model.serialization import constraints_of
@@ -377,8 +378,9 @@ def _load_cases(path: Path, *, allow_missing_expected: bool) -> list[dict[str, A
             return load_cases(path, allow_missing_expected=allow_missing_expected)
         except ValueError as error:
             raise CliError(str(error), EXIT_USAGE) from error
+    text = read_text(path)
     try:
-        parsed = json.loads(path.read_bytes())
+        parsed = json.loads(text)
     except (ValueError, RecursionError) as error:
         raise CliError(f"{path} is not valid JSON: {error}.", EXIT_USAGE) from error
     if not isinstance(parsed, list):

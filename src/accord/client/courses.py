@@ -177,7 +177,8 @@ class CourseMethods(ProblemMethods):
         """Return the scoreboard of ``course_scores`` as CSV. Raises NotFound."""
         query = {"problem": problem, "section": section, "format": "csv"}
         path = f"{_course_path(course)}/scores"
-        return self._http.request("GET", path, idempotent=True, params=query).text
+        response = self._http.request("GET", path, idempotent=True, params=query)
+        return response.content.decode("utf-8-sig")
 
     def export_submissions(self, course: str, file: IO[bytes], problem: str = "") -> None:
         """Write a zip archive with all submissions of a course's students, or those to one assignment.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import itertools
+import json
 import logging
 import sqlite3
 import tarfile
@@ -342,7 +343,9 @@ class TestSqlite(OldFormatsSuite):
                 token = recording.subjects["tokens"]["linus"]
                 courses = site.get("/api/v1/courses").get_json()["items"]
                 (course,) = (c["name"] for c in courses if c["name"].startswith("shared-"))
-                scores = site.get(f"/api/v1/courses/{course}/scores?format=csv").text
+                scores = site.get(f"/api/v1/courses/{course}/scores?format=csv").data.decode(
+                    "utf-8-sig"
+                )
                 assert scores.splitlines()[1].startswith("linus,2,2,")
                 program = {"source": "echo", "language": "bash"}
                 again = site.post("/api/v1/problems/open/submissions", json=program, token=token)
@@ -352,7 +355,9 @@ class TestSqlite(OldFormatsSuite):
         recording = self.unpack("0.1.0")
 
         def read_row(site: Site, course: str) -> dict[str, str]:
-            scores = site.get(f"/api/v1/courses/{course}/scores?format=csv").text
+            scores = site.get(f"/api/v1/courses/{course}/scores?format=csv").data.decode(
+                "utf-8-sig"
+            )
             return next(r for r in csv.DictReader(scores.splitlines()) if r["user"] == "linus")
 
         with self.serve(recording) as (site, _):
@@ -375,6 +380,19 @@ class TestSqlite(OldFormatsSuite):
                 change_value(storage[0], "course/intro", {"students": ["ada", "linus"]})
             with open_site(recording.directory, storage=storage, clock=self.clock) as site:
                 assert read_row(site, "intro") == expected
+
+    def test_the_tokens_in_a_class_list_of_0_7_are_removed(self):
+        roster = {
+            "columns": ["name", "token", "link"],
+            "rows": {"ada": ["Ada", "secret", "http://localhost/sign-in#secret"]},
+        }
+        with self.open(self.unpack("0.7.0")) as (store, blobs):
+            store.put_if_absent("course-roster/tokens", json.dumps(roster).encode())
+
+            migrate_documents(store, blobs, SystemClock())
+
+            (stored,) = store.scan_prefix("course-roster/tokens")
+            assert json.loads(stored.value) == {"columns": ["name"], "rows": {"ada": ["Ada"]}}
 
     def test_a_sweep_of_0_7_goes_on_without_quoting_its_values(self):
         recording = self.unpack("0.7.0")

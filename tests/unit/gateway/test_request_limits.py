@@ -17,7 +17,7 @@ from accord.config import SandboxSettings
 from accord.core.grading import diff
 from accord.core.model.errors import Invalid
 from accord.core.model.user import Role
-from accord.gateway.api.intake.batch import read_table
+from accord.gateway.api.intake.batch import open_table
 from accord.gateway.api.intake.contents import check_zip
 from accord.gateway.http.parsing import (
     MAX_DOCUMENT_BYTES,
@@ -136,12 +136,12 @@ def test_bodies_buffered_in_memory_count_as_large(
 
 def test_csv_line_with_too_many_values_is_rejected_early() -> None:
     with (
-        pytest.raises(Invalid, match="Line 2 of the csv has 1048577 values"),
-        read_table(io.BytesIO(b"n\n" + b"," * (3 << 20))),
+        pytest.raises(Invalid, match="line 2: it has over 1,048,576 characters"),
+        open_table(io.BytesIO(b"n\n" + b"," * (3 << 20))),
     ):
         pass
     words = b'"' + b"a " * 30_000 + b'"'
-    with read_table(io.BytesIO(b"n\n" + words)) as table:
+    with open_table(io.BytesIO(b"n\n" + words)) as table:
         assert table.row_count == 1
 
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import csv as tables
 import enum
+import io
 import itertools
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any, TextIO
+from typing import Annotated, Any, TextIO, cast
 
 from typer import Argument, Exit, Option, Typer
 
@@ -55,7 +55,10 @@ from accord.client.batches import flatten_result
 from accord.client.errors import hide_password
 from accord.client.function_calls import FUNCTIONS_LABEL, fetch_call_summaries
 from accord.client.options import BatchFilters
+from accord.client.tables import read_table
+from accord.client.text import read_lines, read_text
 from accord.core.model.parameter_syntax import parse_parameters
+from accord.core.model.parameters import are_parameter_names
 from accord.core.model.reruns import describe_reruns_with_link
 from accord.core.model.spreadsheets import format_csv
 from accord.core.model.units import format_duration
@@ -178,15 +181,14 @@ def submit(
     )
 
     parameters = parse_parameters(param or ()) or None
-    sweep = without_none(parameters=parameters, csv=_read_utf8(csv))
+    sweep = without_none(parameters=parameters, csv=csv and read_text(csv))
     if template is not None:
         batch_fields.setdefault("name", default_batch_name(template))
         task_template = batch_params.build_template(template, options)
-        try:
-            header = next(tables.reader([sweep.get("csv", "").partition("\n")[0]]), [])
-        except tables.Error as error:
-            raise CliError(f"{csv} is not valid CSV: {error}.") from error
-        batch_params.check_parameters_used(task_template, [*(parameters or {}), *header])
+        header = read_table(io.StringIO(sweep.get("csv", "")), str(csv), are_parameter_names).header
+        if header or csv is None:  # or else the server says what is wrong with it
+            names = [*(parameters or {}), *(header.cells if header else ())]
+            batch_params.check_parameters_used(task_template, names)
         sweep["template"] = task_template
 
     with connect(url, token) as client:
@@ -203,15 +205,6 @@ def submit(
                 print_json(batch.raw)
             report_reruns(client, batch)
             exit_with_batch_status(client, batch)
-
-
-def _read_utf8(path: Path | None) -> str | None:
-    if path is None:
-        return None
-    try:
-        return path.read_text(encoding="utf-8-sig")
-    except UnicodeDecodeError as error:
-        raise CliError(f"{path} is not a UTF-8 file. Save it as UTF-8.") from error
 
 
 def default_batch_name(file_or_command: str) -> str:
@@ -260,7 +253,7 @@ def _is_ndjson(file: str) -> bool:
 
 def _read_lines(file: str) -> Iterable[bytes]:
     if file == "-":
-        return (line for line in sys.stdin.buffer if line.strip())
+        return _encode_filled(read_lines(cast("io.BufferedReader", sys.stdin.buffer), "stdin"))
     Path(file).open("rb").close()  # fail before the batch is created
     return _FileLines(file)
 
@@ -272,8 +265,12 @@ class _FileLines:
         self._file = file
 
     def __iter__(self) -> Iterator[bytes]:
-        with Path(self._file).open("rb") as lines:
-            yield from (line for line in lines if line.strip())
+        with Path(self._file).open("rb") as stream:
+            yield from _encode_filled(read_lines(stream, self._file))
+
+
+def _encode_filled(lines: Iterable[str]) -> Iterator[bytes]:
+    return (line.encode() for line in lines if not line.isspace())
 
 
 @contextmanager

@@ -17,6 +17,7 @@ from accord.cli.user.run import detect_language, program_fields, read_file_or_st
 from accord.client import spec
 from accord.client.json_values import to_json_value
 from accord.client.specs import path_in_sandbox
+from accord.client.text import read_text
 from accord.core.model.parameters import placeholder_names
 
 _BATCH_FIELDS = frozenset({"after", "on_finish"})
@@ -138,8 +139,9 @@ def _stdin_field(stdin: str | None) -> dict[str, bytes]:
 
 def read_json_object(file: str) -> dict[str, Any]:
     """Read a JSON object from a file. Raises CliError if the file holds anything else."""
+    text = read_text(Path(file))
     try:
-        parsed = json.loads(Path(file).read_bytes())
+        parsed = json.loads(text)
     except (ValueError, RecursionError) as error:
         raise CliError(f"{file} is not valid JSON: {error}.") from error
     if not isinstance(parsed, dict):

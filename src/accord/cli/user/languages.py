@@ -23,6 +23,7 @@ from accord.cli.output import escape_unprintable, print_json, print_table
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.client import Client, NotFound
 from accord.client.local_server import list_registered_servers
+from accord.client.text import read_text
 from accord.core.model.errors import Invalid
 from accord.core.model.installations import check_same_commands, describe_installation
 from accord.core.model.languages import (
@@ -141,10 +142,7 @@ def _parse_name(name: str) -> tuple[Preset, str]:
     presets = local_toolchains.list_local_presets()
     file, _, variant = (name, "", "") if name.endswith(".toml") else name.rpartition("@")
     if file.endswith(".toml"):
-        try:
-            preset = parse_definition(Path(file).read_text(encoding="utf-8-sig"), file)
-        except UnicodeDecodeError as error:
-            raise CliError(f"{file} is not in UTF-8. Convert it.") from error
+        preset = parse_definition(read_text(Path(file)), file)
         check_names_are_free(preset, presets, file)
     else:
         preset, variant = parse_language(name, lambda: presets)

@@ -44,6 +44,7 @@ from accord.client import AccordClientError, Batch, Client, Task, new_idempotenc
 from accord.client.batch_watcher import BatchWatcher
 from accord.client.json_values import to_json_value
 from accord.client.model import STEP_FAILURE_STATUSES, UNFINISHED_STATUSES
+from accord.client.text import TextDecoder
 from accord.core.lifecycle.admission import normalize_path
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, strip_top_directory
@@ -368,8 +369,9 @@ class ArgumentReader:
         """The number of arguments; None for a file."""
         self.taken_count = 0
         self._fd = fd
-        self._buffered: collections.deque[str | bytes] = collections.deque(arguments or ())
-        self._partial_line = b""
+        self._buffered: collections.deque[str] = collections.deque(arguments or ())
+        self._decoder = TextDecoder("stdin")
+        self._partial_line = ""
         self._at_eof = arguments is not None
 
     @property
@@ -387,18 +389,8 @@ class ArgumentReader:
         jobs: list[MapJob] = []
         while len(jobs) < max_jobs and self._wait_for_argument(0.0 if jobs else timeout):
             self.taken_count += 1
-            jobs.append(
-                MapJob(number=self.taken_count, argument=self._decode(self._buffered.popleft()))
-            )
+            jobs.append(MapJob(number=self.taken_count, argument=self._buffered.popleft()))
         return jobs
-
-    def _decode(self, argument: str | bytes) -> str:
-        try:
-            return argument if isinstance(argument, str) else argument.decode()
-        except UnicodeDecodeError as error:
-            raise CliError(
-                f"Line {self.taken_count} of stdin is not UTF-8. Send it as UTF-8."
-            ) from error
 
     def _wait_for_argument(self, timeout: float) -> bool:
         while not self._buffered and not self._at_eof:
@@ -409,9 +401,8 @@ class ArgumentReader:
 
     def _read_chunk(self) -> None:
         data = os.read(self._fd, _READ_CHUNK_BYTES)
-        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
-        if sys.platform == "win32":
-            lines = [line.removesuffix(b"\r") for line in lines]
+        text = self._decoder.decode(data, is_last=not data)
+        *lines, self._partial_line = (self._partial_line + text).split("\n")
         self._buffered.extend(lines)
         if not data:
             self._at_eof = True

@@ -1,4 +1,6 @@
-"""Normalize test files that were saved on Windows: with a byte order mark, as UTF-16, or with CRLF.
+"""Normalize test files that were saved on Windows: with a byte order mark, or with CRLF.
+
+Without a mark, a file keeps its encoding. Unlike other files of users, test data may also be binary.
 
 The built-in checker imports this module, so it must need only Python 3.8.
 """
@@ -18,17 +20,6 @@ _ENCODING_BY_MARK = (
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
-_ENCODING_BY_PATTERN = (
-    (re.compile(rb"(?:[\t\n\r -~]\0\0\0)*\r\0\0\0\n\0\0\0"), "utf-32-le"),
-    (re.compile(rb"(?:\0\0\0[\t\n\r -~])*\0\0\0\r\0\0\0\n"), "utf-32-be"),
-    (re.compile(rb"(?:[\t\n\r -~]\0)+\n\0|(?:[\t\n\r -~]\0){16}"), "utf-16-le"),
-    (re.compile(rb"(?:\0[\t\n\r -~])+\0\n|(?:\0[\t\n\r -~]){16}"), "utf-16-be"),
-    (re.compile(rb"(?s)(?:..)*?\r\0\n\0"), "utf-16-le"),
-    (re.compile(rb"(?s)(?:..)*?\0\r\0\n"), "utf-16-be"),
-)
-"""Patterns that detect a file's encoding. A file without a byte order mark is recognized by its
-ASCII start, or by a Windows line ending.
-"""
 _CODE_PAGE_TEXT_PATTERN = re.compile(rb"(?:[\t -\xff]*\r\n)+[\t -\xff]*\r?")
 """Matches lines in an unknown encoding such as Windows-1252, all of which end with CRLF."""
 _BINARY_CHAR_PATTERN = re.compile("[\0-\x08\x0e-\x19\x1c-\x1f]")
@@ -62,11 +53,10 @@ def normalize_chunks(chunks: Iterable[bytes], *, keep_plain_crlf: bool = False) 
 def _detect_encoding(head: bytes) -> str | None:
     """Return the encoding of a file that begins with ``head``, or None if it is not text."""
     if not head.translate(None, _ASCII_TEXT_BYTES):
-        # This is the fast path for nearly every test file. The patterns take 20 times as long.
+        # This is the fast path for nearly every test file.
         return "utf-8"
     marked = (name for mark, name in _ENCODING_BY_MARK if head.startswith(mark))
-    unmarked = (name for pattern, name in _ENCODING_BY_PATTERN if pattern.match(head))
-    encoding = next(itertools.chain(marked, unmarked), "utf-8")
+    encoding = next(marked, "utf-8")
     try:
         text = codecs.getincrementaldecoder(encoding)().decode(head)
     except UnicodeDecodeError:  # if it is text, only its line endings can be converted

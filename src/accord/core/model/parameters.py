@@ -367,3 +367,8 @@ def _check_axis(axis: Axis) -> None:
             f"{name} has no values. A range stops before its end, as in [0, 10] for 0 to 9.",
             field=f"parameters.{name}",
         )
+
+
+def are_parameter_names(cells: Iterable[str]) -> bool:
+    """Return whether a table's row can be its header."""
+    return all(map(PARAMETER_NAME_PATTERN.fullmatch, cells))

@@ -97,8 +97,8 @@ def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
 def _read_input(run: Run, content: Content) -> Iterator[bytes]:
     """Yield the bytes of an input.
 
-    If the task has an expected output, a stdin that was saved with a byte order mark or as UTF-16
-    is converted to plain UTF-8.
+    If the task has an expected output, a stdin that was saved with a byte order mark is converted to
+    plain UTF-8.
     """
     spec = run.assignment.task.spec
     chunks = run.read(content)

@@ -8,11 +8,11 @@ import json
 import re
 import zlib
 from collections.abc import Iterator
-from io import BufferedIOBase
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
 from accord.client.extras import format_install_command
+from accord.client.text import BadText, read_lines, read_text
 from accord.grader.errors import DataError, locate_errors
 from accord.grader.formats.encodings import convert, load_json
 from accord.grader.formats.fields import Document, Row
@@ -83,7 +83,10 @@ def _read_apps_split(directory: Path) -> Iterator[tuple[str, Document]]:
         row = {"id": question.parent.name.lstrip("0") or "0", "input_output": ""}
         for file in sorted(question.parent.iterdir()):
             if file.is_file() and not file.name.startswith("."):
-                row[file.stem] = file.read_text(encoding="utf-8", errors="replace")
+                try:
+                    row[file.stem] = read_text(file)
+                except BadText as error:
+                    raise DataError(str(error)) from error
         yield str(question.parent), row
 
 
@@ -106,21 +109,24 @@ def _read_json(path: Path) -> Iterator[tuple[str, Any]]:
     with path.open("rb") as file:
         is_compressed = file.peek(len(_GZIP_MAGIC)).startswith(_GZIP_MAGIC)
         try:
-            yield from _parse_lines(gzip.GzipFile(fileobj=file) if is_compressed else file, path)
+            stream = gzip.GzipFile(fileobj=file) if is_compressed else file
+            yield from _parse_lines(read_lines(stream, str(path)), path)
+        except BadText as error:
+            raise DataError(str(error)) from error
         except (gzip.BadGzipFile, EOFError, zlib.error) as error:
             raise _error(str(path), f"it cannot be decompressed: {error}.") from error
 
 
-def _parse_lines(file: BufferedIOBase, path: Path) -> Iterator[tuple[str, Any]]:
+def _parse_lines(file: Iterator[str], path: Path) -> Iterator[tuple[str, Any]]:
     """Yield the value of each line, or the items of one list, or one object that spans the lines."""
     lines = ((number, line) for number, line in enumerate(file, 1) if not line.isspace())
     if (first := next(lines, None)) is None:
         return
-    start = first[1][:100].removeprefix(b"\xef\xbb\xbf").strip()
-    if start == b"{":
-        yield str(path), _parse(first[1] + file.read(), path, first[0])
-    elif start.startswith(b"["):
-        items = _parse(first[1] + file.read(), path, first[0])
+    start = first[1][:100].strip()
+    if start == "{":
+        yield str(path), _parse("".join([first[1], *file]), path, first[0])
+    elif start.startswith("["):
+        items = _parse("".join([first[1], *file]), path, first[0])
         for number, item in enumerate(items, 1):
             record = {GENERATIONS_FIELD: item} if isinstance(item, list) else item
             yield f"{path}, item {number}", record
@@ -129,9 +135,9 @@ def _parse_lines(file: BufferedIOBase, path: Path) -> Iterator[tuple[str, Any]]:
             yield f"{path}, line {number}", _parse(line.rstrip(), path, number)
 
 
-def _parse(data: bytes, path: Path, first_line: int) -> Any:
+def _parse(text: str, path: Path, first_line: int) -> Any:
     try:
-        return load_json(data.decode("utf-8-sig"))
+        return load_json(text)
     except json.JSONDecodeError as error:
         place = f"{path}, line {first_line + error.lineno - 1}"
         raise _error(place, f"it is not JSON: {error.msg}: column {error.colno}.") from error

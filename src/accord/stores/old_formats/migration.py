@@ -20,7 +20,7 @@ from accord.core.model.task import NewTask, Task
 from accord.core.model.user import User
 from accord.ports.blobs import COLLECTOR_PREFIX, BlobStore
 from accord.ports.clock import Clock
-from accord.stores.old_formats import v0_1, v0_2, v0_3, v0_4
+from accord.stores.old_formats import v0_1, v0_2, v0_3, v0_4, v0_7
 from accord.stores.old_formats.courses import COURSE_PREFIX, VERSION_PREFIX
 from accord.stores.old_formats.tasks import read_batch, read_task
 from accord.stores.old_formats.values import (
@@ -133,6 +133,7 @@ class _Converter:
             "assignments": self._create_assignments,
             "submissions": partial(v0_1.move_submissions, store, read_task),
             "courses": rewrite(COURSE_PREFIX, v0_1.finish_course),
+            "rosters": rewrite(v0_7.ROSTER_PREFIX, v0_7.remove_tokens),
             "problems": rewrite(VERSION_PREFIX, self._convert_version),
             "grades": partial(v0_2.convert_deliveries, store),
             "workspaces": rewrite("workspace/", convert_workspace),

@@ -131,7 +131,7 @@ def test_long_json_paths_take_no_more_memory_than_short_ones():
     assert peak_bytes < 5 << 20
 
 
-_WINDOWS_ENCODINGS = ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
+_WINDOWS_ENCODINGS = ["utf-8-sig", "utf-16", "utf-32"]
 
 
 @pytest.mark.parametrize("encoding", _WINDOWS_ENCODINGS)
@@ -157,16 +157,11 @@ def test_binary_files_are_not_normalized(data: bytes) -> None:
     assert b"".join(normalize_chunks([data])) == data
 
 
-@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
-@pytest.mark.parametrize("text", ["été 1\r\n", "答案\r\n2\r\n", "12 " * 3000, "\r\n1"])
-def test_utf16_without_a_mark_needs_no_short_ascii_line(text: str, encoding: str) -> None:
-    normalized = b"".join(normalize_chunks([text.encode(encoding)]))
-    assert normalized.decode() == text.replace("\r\n", "\n")
-
-
-@pytest.mark.parametrize("encoding", ["utf-32-le", "utf-32-be"])
-def test_utf32_without_a_mark_is_normalized(encoding: str) -> None:
-    assert b"".join(normalize_chunks(["1 2\r\n".encode(encoding)])) == b"1 2\n"
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32-le"])
+@pytest.mark.parametrize("text", ["1 2\r\n", "".join(map(chr, range(60, 100)))])
+def test_data_without_a_mark_is_never_converted(text: str, encoding: str) -> None:
+    data = text.encode(encoding)  # or 16-bit numbers
+    assert b"".join(normalize_chunks([data])) == data
 
 
 def test_a_file_in_a_code_page_loses_only_its_windows_line_endings() -> None:

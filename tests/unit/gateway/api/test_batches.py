@@ -592,13 +592,13 @@ def test_a_long_csv_is_read_as_it_is_needed(site: Site) -> None:
     [
         ("", None, "empty"),
         ("n\n", None, "no rows"),
-        ("n,m\n1,2\n3\n", 3, "1 values"),
-        ("n\n1\n2,3\n", 3, "2 values"),
-        ('n\n1\n"2\n', 3, "cannot be read"),
-        ('n\n"1"x\n', 2, "cannot be read"),
+        ("n,m\n1,2\n3\n", 3, "1 cells"),
+        ("n\n1\n2,3\n", 3, "2 cells"),
+        ('n\n1\n"2\n', 3, "quote is not closed"),
+        ('n\n"1"x\n', 2, "quote is not closed"),
         ("1n\n1\n", 1, "'1n'"),
         ("n, n\n1,2\n", None, "twice"),
-        ("n\n\0\n", None, "NUL"),
+        ("n\n\0\n", 2, "not UTF-8 text"),
     ],
 )
 def test_a_bad_csv_is_refused_by_its_line(

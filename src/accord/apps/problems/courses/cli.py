@@ -14,11 +14,7 @@ from typer import Argument, Option, Typer
 
 from accord.apps.problems.cli_options import format_time
 from accord.apps.problems.cli_warnings import warn_about_outdated
-from accord.apps.problems.model.roster import (
-    decode_roster,
-    extract_user_names,
-    parse_roster,
-)
+from accord.apps.problems.model.class_lists import extract_user_names, read_class_list
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url, parse_whole_minutes, without_none
@@ -170,7 +166,10 @@ def add(
 
     rows: list[dict[str, str]] = [{"user": user} for user in users or ()]
     if from_:
-        rows += parse_roster(decode_roster(from_.read_bytes()))
+        class_list = read_class_list(from_.read_bytes(), str(from_))
+        rows += class_list.rows
+        if class_list.rows:
+            print_progress(class_list.note)
     students = extract_user_names(rows)
     if not students:
         raise CliError("Name the users to add, or give a class list with --from.", EXIT_USAGE)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgspec
@@ -32,15 +32,15 @@ from accord.apps.problems.courses.services import (
 )
 from accord.apps.problems.forms import format_local, read_integer
 from accord.apps.problems.model.assignment import CourseCopy
+from accord.apps.problems.model.class_lists import (
+    ClassList,
+    extract_user_names,
+    read_class_list,
+)
 from accord.apps.problems.model.course import Course, CourseChange, Member
 from accord.apps.problems.model.deadlines import list_timezones
 from accord.apps.problems.model.problem import ProblemQuery, short_name
-from accord.apps.problems.model.roster import (
-    MAX_ROSTER_BYTES,
-    decode_roster,
-    extract_user_names,
-    parse_roster,
-)
+from accord.apps.problems.model.roster import MAX_ROSTER_BYTES
 from accord.apps.problems.model.scores import ScoresQuery
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.ids import UserName
@@ -206,8 +206,8 @@ def add_students(name: str) -> str | tuple[str, int]:
     """Enroll users and show their new tokens, which cannot be shown again."""
     get_editable_course(name)
     try:
-        tables = (request.form.get("students", ""), _read_class_list())
-        rows = run_in_thread(lambda: [row for table in tables for row in parse_roster(table)])
+        class_lists = _read_class_lists()
+        rows = [row for class_list in class_lists for row in class_list.rows]
         if not rows:
             raise Invalid("There are no students. Type their names, or choose a class list.")
         users = run_in_thread(lambda: extract_user_names(rows))
@@ -220,15 +220,20 @@ def add_students(name: str) -> str | tuple[str, int]:
         )
     except AccordError as error:
         return _render_course(name, "members", error=error), STATUS_BY_CODE.get(error.code, 500)
-    return _render_course(name, "members", added=enrolled.items)
+    notes = [class_list.note for class_list in class_lists if class_list.rows]
+    return _render_course(name, "members", added=enrolled.items, notes=notes)
 
 
-def _read_class_list() -> str:
+def _read_class_lists() -> list[ClassList]:
+    """Return the typed list, and the uploaded one."""
+    typed = request.form.get("students", "").encode()
     file = request.files.get("class_list")
     data = file.read(MAX_ROSTER_BYTES + 1) if file else b""
     if len(data) > MAX_ROSTER_BYTES:
         raise Invalid("The class list is too large. Remove columns from it.")
-    return decode_roster(data)
+
+    name = (file.filename or "")[:200] if file else ""
+    return run_in_thread(lambda: [read_class_list(typed, "Your list"), read_class_list(data, name)])
 
 
 @blueprint.post("/<name>/member")
@@ -245,7 +250,11 @@ def change_member(name: str) -> Response | tuple[str, int]:
 
 
 def _render_course(
-    name: str, tab: str, added: list[PersonOut] | None = None, error: AccordError | None = None
+    name: str,
+    tab: str,
+    added: list[PersonOut] | None = None,
+    error: AccordError | None = None,
+    notes: Sequence[str] = (),
 ) -> str:
     course = get_editable_course(name)
 
@@ -255,7 +264,7 @@ def _render_course(
     elif tab == "members":
         members = list_members(course)
         edited = next((m for m in members if m.user == request.args.get("member")), None)
-        content = {"members": members, "edited": edited, "added": added}
+        content = {"members": members, "edited": edited, "added": added, "notes": notes}
 
     return render_template(
         f"course_{tab}.html",

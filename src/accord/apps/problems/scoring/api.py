@@ -82,7 +82,8 @@ def course_scores(path: CoursePath, query: ScoresParameters) -> Response:
     if query.format == "csv":
         name = f"{course.name}-{query.problem}" if query.problem else course.name
         return _attachment(
-            build_csv(course, query.problem, query.section),
+            # Without the mark, Excel takes the file for its machine's code page.
+            "\N{BYTE ORDER MARK}" + build_csv(course, query.problem, query.section),
             f"{name}.csv",
             "text/csv; charset=utf-8",
         )

@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 
 from accord.apps.workspaces.images.references import normalize_registry
+from accord.client.text import BadText, read_text
 from accord.core.model.errors import PullFailed
 
 _URL_AFFIX_PATTERN = re.compile(r"^https?://|/(?:v[12]/?)?$")
@@ -47,10 +48,10 @@ def read_logins(path: str) -> dict[str, Login]:
     if not path:
         return {}
     try:
-        config = msgspec.json.decode(Path(path).expanduser().read_bytes(), type=_Config)
+        config = msgspec.json.decode(read_text(Path(path).expanduser()), type=_Config)
     except OSError as error:
         raise _describe_bad_file(f"cannot be read ({error.strerror})") from error
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, BadText) as error:
         raise _describe_bad_file("is not in the format of Docker's config.json") from error
     entries = dict.fromkeys(config.cred_helpers, _Entry()) | config.auths
     return {_normalize_key(key): _read_login(entry) for key, entry in entries.items()}

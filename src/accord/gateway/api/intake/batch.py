@@ -8,7 +8,6 @@ An *axis* is one parameter with its values, or a table of parameters that vary t
 
 from __future__ import annotations
 
-import csv
 import hashlib
 import io
 import itertools
@@ -21,6 +20,8 @@ from typing import IO, Annotated, Any, cast
 
 import msgspec
 
+from accord.client.tables import Row, Table, read_table
+from accord.client.text import BadText, read_lines
 from accord.config import Settings
 from accord.core.grading.case_pack import unpack_inline_cases
 from accord.core.lifecycle.admission import MAX_CUSHION, check_batch, check_task
@@ -29,11 +30,11 @@ from accord.core.model.errors import Invalid, TooLarge
 from accord.core.model.ids import UserName
 from accord.core.model.parameters import (
     MAX_PARAMETERS,
-    PARAMETER_NAME_PATTERN,
     Axis,
     ListAxis,
     RangeAxis,
     TableAxis,
+    are_parameter_names,
     check_axes,
     fill_template,
     find_plain_parameters,
@@ -263,7 +264,7 @@ class BatchParser:
             text = self.blobs.download(
                 self.blobs.resolve_digest(csv_field.sha256, "csv"), max_bytes, "csv"
             )
-        with text, read_table(text) as table:
+        with text, open_table(text) as table:
             yield table
 
     def _parse_template(
@@ -453,11 +454,12 @@ def _format_values(values: dict[str, Scalar]) -> str:
 
 # -- CSV tables------------------------------------------------------------------------------
 
+_TABLE_NAME = "The csv"
 _SPOOL_MEMORY_BYTES = 1 << 20
 _MAX_ROW_CHARS = 64 * 1024
 """The maximum length of a CSV row. A row's values are stored in every task that is generated from it."""
 _MAX_LINE_CHARS = 1 << 20
-"""The most characters that are read as one line of a CSV file. No valid row needs a longer line."""
+"""No valid row needs a longer line, and parsing one would block other requests."""
 _ROWS_PER_CHUNK = 1000
 """Rows are validated in bulk, because there may be millions of short ones."""
 _encoder = msgspec.json.Encoder()
@@ -475,38 +477,39 @@ class CsvTable(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @contextmanager
-def read_table(text: IO[bytes]) -> Iterator[CsvTable]:
+def open_table(text: IO[bytes]) -> Iterator[CsvTable]:
     r"""Parse a CSV file with a header of parameter names. Values stay strings, and blank lines are skipped.
 
     Raises Invalid with the line number.
 
-    >>> with read_table(io.BytesIO(b"n,word\n1,a b\n2,\n")) as table:
+    >>> with open_table(io.BytesIO(b"n,word\n1,a b\n2,\n")) as table:
     ...     table.names, table.row_count, table.last_row, table.lines.read()
     (('n', 'word'), 2, ['2', ''], b'["1","a b"]\n["2",""]\n')
     """
     with tempfile.SpooledTemporaryFile(_SPOOL_MEMORY_BYTES) as lines:
-        yield run_in_thread(partial(_convert_csv, text, cast("IO[bytes]", lines)))
+        try:
+            table = run_in_thread(partial(_convert_csv, text, cast("IO[bytes]", lines)))
+        except BadText as error:
+            raise Invalid(str(error), field="csv", line=error.line) from error
+        yield table
 
 
 def _convert_csv(text: IO[bytes], lines: IO[bytes]) -> CsvTable:
     """Validate the CSV ``text`` and write its rows to ``lines`` as JSON."""
-    rows = _iter_rows(text)
-    names = _parse_header(next(rows, (1, []))[1])
+    text_lines = read_lines(cast("io.BufferedIOBase", text), _TABLE_NAME, _MAX_LINE_CHARS)
+    table = read_table(text_lines, _TABLE_NAME, are_parameter_names)
+    names = _read_names(table)
 
     row_count = 0
     first_row: list[str] = []
     last_row: list[str] = []
-    while chunk := list(itertools.islice(rows, _ROWS_PER_CHUNK)):
-        chunk_rows = [row for _, row in chunk]
+    while chunk := list(itertools.islice(table.rows, _ROWS_PER_CHUNK)):
+        chunk_rows = [row.cells for row in chunk]
         encoded = _encoder.encode_lines(chunk_rows)
         # Check rows one by one only if the chunk as a whole looks suspicious.
-        if (
-            len(encoded) > _MAX_ROW_CHARS
-            or rb"\u0000" in encoded
-            or {*map(len, chunk_rows)} != {len(names)}
-        ):
-            for line_number, row in chunk:
-                _check_row(row, names, line_number)
+        if len(encoded) > _MAX_ROW_CHARS or {*map(len, chunk_rows)} != {len(names)}:
+            for row in chunk:
+                _check_row(row, names)
 
         lines.write(encoded)
         row_count += len(chunk_rows)
@@ -521,64 +524,38 @@ def _convert_csv(text: IO[bytes], lines: IO[bytes]) -> CsvTable:
     )
 
 
-def _iter_rows(text: IO[bytes]) -> Iterator[tuple[int, list[str]]]:
-    """Yield each row with the number of the line on which it ends."""
-    lines = io.TextIOWrapper(text, "utf-8-sig", newline="")
-    # Limit the line length, because a read blocks other requests. A cut line is rejected anyway.
-    reader = csv.reader(iter(partial(lines.readline, _MAX_LINE_CHARS), ""), strict=True)
-    try:
-        for row in reader:
-            if len(row) > MAX_PARAMETERS:  # wide rows use too much memory
-                raise Invalid(
-                    f"Line {reader.line_num} of the csv has {len(row)} values. There can be at most "
-                    f"{MAX_PARAMETERS} parameters.",
-                    field="csv",
-                    line=reader.line_num,
-                )
-            if row:
-                yield reader.line_num, row
-    except (csv.Error, UnicodeDecodeError) as error:
-        line_number = reader.line_num
-        raise Invalid(
-            f"Line {line_number} of the csv cannot be read: {error}. Correct it.",
-            field="csv",
-            line=line_number,
-        ) from error
-
-
-def _parse_header(header: list[str]) -> tuple[str, ...]:
-    names = tuple(name.strip() for name in header)
-    if not names:
-        raise Invalid(
-            "The CSV is empty. The first line needs the names of the parameters, "
-            "the other lines their values.",
-            field="csv",
-        )
-    for name in names:
-        if not PARAMETER_NAME_PATTERN.fullmatch(name):
+def _read_names(table: Table) -> tuple[str, ...]:
+    if table.header is None:
+        if (first := next(table.rows, None)) is None:
             raise Invalid(
-                f"The csv's first line names its columns, and {name[:80]!r} is not a valid name. "
-                "Use letters, digits and _, at most 64.",
+                "The CSV is empty. The first line needs the names of the parameters, "
+                "the other lines their values.",
                 field="csv",
-                line=1,
             )
-    return names
-
-
-def _check_row(row: list[str], names: tuple[str, ...], line_number: int) -> None:
-    if "\0" in "".join(row):
-        raise Invalid("The CSV has a NUL character. Send it as text.", field="csv")
-    if sum(map(len, row)) > _MAX_ROW_CHARS:
-        raise Invalid(
-            f"Line {line_number} of the csv has values of over {_MAX_ROW_CHARS} characters. Shorten them, "
-            "or send long values as files.",
-            field="csv",
-            line=line_number,
+        name = next((cell for cell in first.cells if not are_parameter_names([cell])), "")
+        raise BadText(
+            _TABLE_NAME,
+            first.line,
+            f"the header names the columns, and {name[:80]!r} is not a valid name. Use letters, digits "
+            "and _, at most 64.",
         )
-    if len(row) != len(names):
-        raise Invalid(
-            f"Line {line_number} of the csv has {len(row)} values, its header {len(names)}. "
-            "Give one for each column; put a value with commas in quotes.",
-            field="csv",
-            line=line_number,
+
+    line, names = table.header
+    if len(names) > MAX_PARAMETERS:
+        raise BadText(_TABLE_NAME, line, f"there can be at most {MAX_PARAMETERS} parameters.")
+    return tuple(names)
+
+
+def _check_row(row: Row, names: tuple[str, ...]) -> None:
+    if sum(map(len, row.cells)) > _MAX_ROW_CHARS:
+        raise BadText(
+            _TABLE_NAME,
+            row.line,
+            f"its values have over {_MAX_ROW_CHARS} characters. Shorten them, or send long values as files.",
+        )
+    if len(row.cells) < len(names):
+        raise BadText(
+            _TABLE_NAME,
+            row.line,
+            f"it has {len(row.cells)} cells, but the header has {len(names)}. Give one for each column.",
         )

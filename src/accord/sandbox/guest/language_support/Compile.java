@@ -6,6 +6,7 @@
 import com.sun.source.tree.*;
 import com.sun.source.util.*;
 import java.io.*;
+import java.nio.*;
 import java.nio.charset.*;
 import java.nio.file.*;
 import java.util.*;
@@ -25,6 +26,7 @@ class Compile {
             for (Path path : found.sorted().collect(Collectors.toList())) {
                 boolean own = path.startsWith(".accord");
                 if (!own && path.toString().endsWith(".java") && Files.isRegularFile(path)) {
+                    checkEncoding(path);
                     sources.add(new Source(path));
                 } else if (!own && path.toString().endsWith(".jar") && Files.isRegularFile(path)) {
                     classPath += ":" + path;
@@ -56,6 +58,19 @@ class Compile {
         String quoted = classPath.replace("\\", "\\\\").replace("\"", "\\\"");
         Files.writeString(HERE.resolve("class.path.txt"), "-cp \"" + quoted + "\"");
         Files.writeString(HERE.resolve("main.class.txt"), Objects.toString(mains.best, "Main"));
+    }
+
+    /** Exits with javac's error unless a file is UTF-8. Reading it would replace the other bytes silently. */
+    static void checkEncoding(Path path) throws IOException {
+        ByteBuffer bytes = ByteBuffer.wrap(Files.readAllBytes(path));
+        CharBuffer text = CharBuffer.allocate(bytes.capacity());
+        if (StandardCharsets.UTF_8.newDecoder().decode(bytes, text, true).isError()) {
+            long line = 1 + text.flip().chars().filter(character -> character == '\n').count();
+            System.err.printf(
+                "%s:%d: error: unmappable character (0x%02X) for encoding UTF-8%nSave the file as UTF-8.%n",
+                path, line, bytes.get());
+            System.exit(1);
+        }
     }
 
     /** A file whose public class may have any name. */

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from accord.apps.problems.courses import handler as course_handler
-from accord.apps.problems.model.roster import Roster, parse_roster
+from accord.apps.problems.model.class_lists import read_class_list
+from accord.apps.problems.model.roster import Roster
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import UserName
 from accord.core.model.result import Verdict
@@ -163,7 +164,9 @@ def test_scores_are_tabulated_by_problem_and_by_test_case(
         return response.json if response.is_json else response.text
 
     def first_columns(query: str) -> list[str]:
-        return [",".join(line.split(",")[:4]) for line in scores(tina, query).splitlines()]
+        text = scores(tina, query)
+        assert text.startswith("\N{BYTE ORDER MARK}")  # for Excel
+        return [",".join(line.split(",")[:4]) for line in text[1:].splitlines()]
 
     assert first_columns("?format=csv") == ["user,other,sum,total", "sam,,40,40", "zoe,,,0"]
     assert first_columns("?format=csv&problem=sum") == ["user,1,2,score", "sam,0,0,40", "zoe,,,"]
@@ -212,7 +215,7 @@ def test_one_teacher_cannot_use_up_the_course_capacity(
 
 def test_wide_header_with_short_rows_is_rejected() -> None:
     with pytest.raises(Invalid, match="cells"):
-        parse_roster("a," * 2000 + "\na" * 2000)
+        read_class_list(b"user" + b",a" * 2000 + b"\na" * 2000, "class.csv")
 
 
 def test_naming_a_teacher_gives_nothing_until_they_accept(

@@ -1,70 +1,42 @@
-"""Class lists as learning platforms and spreadsheets export them."""
+"""What a course keeps of its class lists, and exports again."""
 
 from __future__ import annotations
 
-import csv
 import re
-from collections.abc import Iterator
 
 import pytest
 
-from accord.apps.problems.model.roster import (
-    decode_roster,
-    extract_user_names,
-    parse_roster,
-)
+from accord.apps.problems.model.roster import Profile, build_roster, check_address_unchanged
 from accord.core.model.errors import Invalid
+from accord.core.model.ids import UserName
+from accord.core.model.serialization import encode
 from accord.core.model.spreadsheets import escape_formulas
 
+AL = UserName("al")
+
 
 @pytest.mark.parametrize(
-    ("data", "users"),
-    [
-        (b"First name,Last name,ID number,Email address\nAl,Li,1,Al@u.example\n", ["al@u.example"]),
-        (
-            b'\xef\xbb\xbf"First name",Surname,Username,"Email address"\nAl,Li,ali,a@u.example',
-            ["ali"],
-        ),
-        ("Vorname;Nachname;E-Mail-Adresse\r\nJö;Ü;j@u.example".encode("cp1252"), ["j@u.example"]),
-        (
-            "First name\tLast name\nSøren\tO'Neil\nSøren\tÅs".encode("utf-16"),
-            ["soren.oneil", "soren.as"],
-        ),
-        (
-            b"Student,ID,SIS User ID,SIS Login ID,Section,Quiz (1)\n,,,,,Manual Posting\n"
-            b'    Points Possible,,,,,10\n"Li, Al",1,S1,ali,A,\n"Wu, Bo",2,,,A,\n"Student, Test",3,,f00,A,\n',
-            ["ali", "wu.bo"],
-        ),
-        (b'name,note\nAl,"two\n\nlines"\n,\nBo,\n', ["al", "bo"]),
-    ],
-    ids=["Moodle", "Moodle 3", "Moodle in German", "Excel text", "Canvas", "line breaks"],
+    "secrets",
+    [{"token": "secret"}, {" Token": "secret"}, {"URL": "https://a.example/sign-in#secret"}],
 )
-def test_each_student_of_an_export_gets_a_user_name(data: bytes, users: list[str]) -> None:
-    assert extract_user_names(parse_roster(decode_roster(data))) == users
+def test_tokens_are_never_kept(secrets):
+    roster = build_roster({AL: {"name": "Al Li", "link": "https://al.example", **secrets}})
+
+    assert b"secret" not in encode(roster)
+    assert roster.columns == ("name", "link")
 
 
-@pytest.fixture
-def _default_field_limit() -> Iterator[None]:
-    """The limit is global, and the CSV checker raises it when another test calls it in this process."""
-    previous = csv.field_size_limit(128 << 10)
-    yield
-    csv.field_size_limit(previous)
+def test_a_profile_comes_from_moodles_headings_in_other_languages():
+    roster = build_roster({AL: {"Nombre": "Al", "Apellido(s)": "Li", "Grupos": "B"}})
+
+    assert roster.profile_of(AL) == Profile("Al Li", "B")
 
 
-@pytest.mark.usefixtures("_default_field_limit")
-@pytest.mark.parametrize(
-    ("data", "advice"),
-    [
-        (b"PK\x03\x04", "Export it as CSV"),
-        (b"Al,al@u.example\nBo,bo@u.example", "no header row"),
-        (b"name\nAl\nal", "would both be"),
-        (b'name\n"' + b"x" * 200_000, "not valid CSV"),
-    ],
-    ids=["workbook", "no header", "duplicate", "endless cell"],
-)
-def test_unusable_list_is_refused_with_advice(data: bytes, advice: str) -> None:
-    with pytest.raises(Invalid, match=advice):
-        extract_user_names(parse_roster(decode_roster(data)))
+def test_an_altered_address_is_noticed_in_any_column():
+    user = UserName("a-b@uni.example")
+
+    with pytest.raises(Invalid, match="may be somebody else"):
+        check_address_unchanged(build_roster({user: {"name": "Al", "x": "a+b@uni.example"}}), user)
 
 
 @pytest.mark.parametrize("start", ["", " ", "Sam;", 'Sam;"', "Sam\r", "Sam\n", "\t"])

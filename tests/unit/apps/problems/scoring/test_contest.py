@@ -125,7 +125,9 @@ def test_only_teachers_see_through_the_freeze_until_they_lift_it(course: Course)
 
     def sees_solution(token: str) -> set[bool]:
         board = course.site.get(f"{COURSES}/algo/scores", token=token).json or {}
-        table = course.site.get(f"{COURSES}/algo/scores?format=csv", token=token).text
+        table = course.site.get(f"{COURSES}/algo/scores?format=csv", token=token).data.decode(
+            "utf-8-sig"
+        )
         page = course.site.get("/courses/algo/scores", token=token, headers=ACCEPT_HTML).text
         assert ("Zoë" in table) == (token == course.tina)
         return {board["items"][0]["score"] == 1, "zoe,1,1,60," in table, '"first"' in page}

@@ -186,7 +186,7 @@ class CourseMachine(RuleBasedStateMachine):
         return response
 
     def read_csv(self, query: str = "") -> dict[str, dict[str, str]]:
-        text = self.get(f"{COURSES}/algo/scores?format=csv{query}").text
+        text = self.get(f"{COURSES}/algo/scores?format=csv{query}").data.decode("utf-8-sig")
         return {row["user"]: row for row in csv.DictReader(io.StringIO(text))}
 
     def read_time(self) -> float:

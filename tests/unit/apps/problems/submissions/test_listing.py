@@ -165,7 +165,9 @@ def test_a_void_submission_does_not_hide_the_score(course: Course) -> None:
 
 def test_the_gradebook_shows_void_submissions(course: Course) -> None:
     def read_gradebook() -> tuple[str, str, str]:
-        text = course.site.get(f"{COURSES}/algo/scores?format=csv", token=course.tina).text
+        text = course.site.get(f"{COURSES}/algo/scores?format=csv", token=course.tina).data.decode(
+            "utf-8-sig"
+        )
         (row,) = (row for row in csv.DictReader(io.StringIO(text)) if row["user"] == "sam")
         return row["lab"], row["lab state"], row["lab void submissions"]
 

@@ -27,6 +27,7 @@ from accord.apps.problems.authoring.packages.programs import (
 from accord.apps.problems.authoring.packages.settings import PackageSettings, suggest
 from accord.apps.problems.authoring.packages.statements import read_statement
 from accord.client.programs import load_checker, load_program
+from accord.client.text import read_text
 
 _LEGACY_VERSIONS = ("legacy", "legacy-icpc")
 _DRAFT_VERSIONS = ("2023-07", "2023-07-draft", "2025-09-draft", "draft")
@@ -198,7 +199,7 @@ def _check_keys(
 def _load_ini(path: Path) -> PackageSettings:
     """Load ``domjudge-problem.ini``: lines of ``key = value``, whose values may be quoted."""
     values = {}
-    text = path.read_text("utf-8-sig", "replace") if path.is_file() else ""
+    text = read_text(path) if path.is_file() else ""
     for line in map(str.strip, text.splitlines()):
         if line and line[0] not in ";#[":
             key, _, value = (part.strip() for part in line.partition("="))
@@ -394,7 +395,7 @@ def _read_limits(root: Path, limits: PackageSettings, ini: PackageSettings) -> d
     if "output" in limits:
         values["output"] = int(limits.number("output", minimum=1) * _MIB)
     path = root / ".timelimit"
-    text = path.read_text("utf-8", "replace").strip() if path.is_file() else None
+    text = read_text(path).strip() if path.is_file() else None
     for source, key in (
         (limits, "time_limit"),
         (PackageSettings({"the time limit": text}, str(path)), "the time limit"),

@@ -8,6 +8,8 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
+from accord.client.text import read_text
+
 _MAX_YAML_VALUES = 1_000_000
 """The most values in one YAML file. Aliases can make a small file expand to any number."""
 
@@ -21,9 +23,10 @@ def load_yaml(path: Path, *, as_text: bool = False) -> dict[str, Any]:
 
     if not path.is_file():
         return {}
+    text = read_text(path)
     try:
         loader = yaml.BaseLoader if as_text else yaml.SafeLoader
-        document = yaml.load(path.read_text(encoding="utf-8"), loader)  # noqa: S506  # both are safe
+        document = yaml.load(text, loader)  # noqa: S506  # both are safe
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
         raise ValueError(f"{path} is not valid YAML. Line {line}: {error.problem}.") from error

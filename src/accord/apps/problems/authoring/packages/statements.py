@@ -15,6 +15,7 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from accord.apps.problems.authoring.packages.latex import LatexConverter
+from accord.client.text import read_text
 
 _STATEMENT_PATTERNS = (
     "problem.*",
@@ -76,7 +77,7 @@ def read_statement(root: Path, meta: Mapping[str, Any]) -> Statement:
     title = str(names.get(language, "") if isinstance(names, Mapping) else names)
     title, text = reader.read(source, title) if source else (title, "")
     for path in sorted(root.glob("data/sample/*.interaction")):
-        text = f"{text.strip()}\n\n{_fence(_read_text(path))}"
+        text = f"{text.strip()}\n\n{_fence(read_text(path))}"
 
     attachments = {
         path.relative_to(root / "attachments").as_posix(): path
@@ -140,9 +141,9 @@ class _Reader:
         if path.suffix == ".pdf":
             return title, self._read_pdf(path)
         if path.suffix == ".md":
-            return self._read_markdown(_read_text(path), title)
+            return self._read_markdown(read_text(path), title)
         is_polygon = path.name in ("legend.tex", "problem-properties.json")
-        return self._read_latex(_join_polygon(path) if is_polygon else _read_text(path), title)
+        return self._read_latex(_join_polygon(path) if is_polygon else read_text(path), title)
 
     def _read_markdown(self, text: str, title: str) -> tuple[str, str]:
         for match in _PICTURE_NAME_PATTERN.finditer(text):
@@ -205,7 +206,7 @@ class _Reader:
 
     def _read_file(self, name: str) -> str | None:
         path = self._find(name)
-        return _read_text(path) if path else None
+        return read_text(path) if path else None
 
     def _add_picture(self, name: str) -> str | None:
         candidates = (self._find(name + suffix) for suffix in ("", *_PICTURE_SUFFIXES, ".pdf"))
@@ -232,25 +233,17 @@ def _join_polygon(path: Path) -> str:
     """Return the LaTeX of a Polygon statement, from its JSON file or from one of its section files."""
     if path.suffix == ".json":
         try:
-            sections = dict(json.loads(_read_text(path)))
+            sections = dict(json.loads(read_text(path)))
         except (ValueError, TypeError) as error:
             raise ValueError(f"{path} is not a JSON object. Export the package again.") from error
     else:
         files = (path.with_name(f"{name}.tex") for name in _POLYGON_SECTIONS)
-        sections = {file.stem: _read_text(file) for file in files if file.is_file()}
+        sections = {file.stem: read_text(file) for file in files if file.is_file()}
     return "\n\n".join(
         (f"\\section*{{{heading}}}\n" if heading else "") + str(sections[name])
         for name, heading in _POLYGON_SECTIONS.items()
         if sections.get(name)
     ).replace("\r\n", "\n")
-
-
-def _read_text(path: Path) -> str:
-    data = path.read_bytes().replace(b"\r\n", b"\n")
-    try:
-        return data.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        return data.decode("latin-1")  # older packages use this encoding
 
 
 def _fence(text: str) -> str:
