@@ -9,6 +9,8 @@ from typing import Any
 from accord.client.links import check_link
 
 _EXPECTED_OUTPUT_SUFFIXES = (".ans", ".out", ".a")
+_TEST_FILE_PATTERN = re.compile(r"(.+?)(\.(?:in|ans|out|a))(?:\.txt)?", re.IGNORECASE | re.DOTALL)
+"""Notepad adds .txt to a name, and Windows hides that."""
 
 
 def load_cases(
@@ -24,7 +26,7 @@ def load_cases(
     cases = find_cases(Path(directory), allow_missing_expected=allow_missing_expected)
     if not cases:
         raise ValueError(f"{directory} has no tests. Name them 1.in and 1.ans, and so on.")
-    for path in (case["stdin"].with_suffix(s) for case in cases for s in (".yaml", ".files")):
+    for path in (name_beside(case["stdin"], s) for case in cases for s in (".yaml", ".files")):
         if path.exists():
             raise ValueError(
                 f"{path} would be ignored, because only a problem's directory can have it. Use accord "
@@ -49,7 +51,15 @@ def _read_test_file(path: Path) -> bytes:
 
 def find_cases(directory: Path, *, allow_missing_expected: bool) -> list[dict[str, Any]]:
     """Return the test cases directly in a directory, with paths in place of contents."""
-    files = {path.name: path for path in list_directory(directory) if path.is_file()}
+    files: dict[str, Path] = {}
+    for path in filter(Path.is_file, list_directory(directory)):
+        if match := _TEST_FILE_PATTERN.fullmatch(path.name):
+            other = files.setdefault(match[1] + match[2].lower(), path)
+            if other != path:
+                raise ValueError(
+                    f"{other} and {path.name} are the same file of a test. Remove one."
+                )
+
     names = sorted((name[:-3] for name in files if name.endswith(".in")), key=natural_sort_key)
     cases = []
     for name in names:
@@ -60,10 +70,21 @@ def find_cases(directory: Path, *, allow_missing_expected: bool) -> list[dict[st
             raise ValueError(f"{files[name + '.in']} has no answer. Add {name}.ans.")
         expected_field = {"expected": expected_files[0]} if expected_files else {}
         cases.append({"name": name, "stdin": files[name + ".in"], **expected_field})
-    orphans = sorted(name for name in files if name.endswith(".ans") and name[:-4] not in names)
-    if orphans:
-        raise ValueError(f"{files[orphans[0]]} has no input. Add {orphans[0][:-4]}.in.")
+
+    for name, path in files.items():
+        if name.endswith(".ans") and f"{name[:-4]}.in" not in files:
+            raise ValueError(f"{path} has no input. Add {name[:-4]}.in.")
     return cases
+
+
+def name_beside(test_file: Path, suffix: str) -> Path:
+    """Return the path of another file of the same test case.
+
+    >>> name_beside(Path("1.IN.txt"), ".yaml").name
+    '1.yaml'
+    """
+    match = _TEST_FILE_PATTERN.fullmatch(test_file.name)
+    return test_file.with_name((match[1] if match else test_file.stem) + suffix)
 
 
 def list_directory(directory: Path) -> list[Path]:

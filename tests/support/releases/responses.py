@@ -109,5 +109,7 @@ def _parse(request: str, text: str) -> Any:
     if "/files/" in request:
         return text
     if request.endswith("format=csv"):
-        return {row["user"]: row for row in csv.DictReader(text.splitlines())}
+        return {
+            row["user"]: row for row in csv.DictReader(text.removeprefix("\ufeff").splitlines())
+        }
     return [json.loads(line) for line in text.splitlines()]

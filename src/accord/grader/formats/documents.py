@@ -21,7 +21,10 @@ if TYPE_CHECKING:
     import pyarrow
 
 _GZIP_MAGIC = b"\x1f\x8b"
-_DATA_FILE_PATTERN = re.compile(r"[^.].*\.(jsonl?(\.gz)?|parquet|arrow)")
+_DATA_FILE_PATTERN = re.compile(
+    r"[^.].*\.((jsonl?|ndjson)(\.gz|\.txt|(?P<packed>\.(zstd?|bz2|xz|zip|lz4)))?|parquet|arrow)",
+    re.IGNORECASE,
+)
 _OTHER_FILE_PATTERN = re.compile(
     r".*\.results\.json(\.gz)?|dataset_(infos?|dict)\.json|state\.json"
 )
@@ -59,11 +62,16 @@ def read_documents(path: Path, rows_path: str | None = None) -> Iterator[tuple[s
 
 
 def is_table(path: Path) -> bool:
-    return path.suffix in (".parquet", ".arrow")
+    return path.suffix.lower() in (".parquet", ".arrow")
 
 
 def _unwrap(place: str, value: Document, rows_path: str | None) -> Iterator[tuple[str, Document]]:
     """Yield the rows in an object: those at a path, its values if it is keyed by id, or else itself."""
+    if _is_data_frame(value):
+        raise _error(
+            place,
+            'it has the columns of a table. Write it with to_json(orient="records", lines=True).',
+        )
     if rows_path:
         with locate_errors(place):
             items = Row(value, {ROWS_ROLE: rows_path}).get(ROWS_ROLE)
@@ -75,6 +83,16 @@ def _unwrap(place: str, value: Document, rows_path: str | None) -> Iterator[tupl
         yield from ((f"{place}, key {key}", {"id": key, **row}) for key, row in value.items())
     else:
         yield place, value
+
+
+def _is_data_frame(value: Document) -> bool:
+    """Return whether pandas has written an object in its default orientation, or as ``split``."""
+    if value.keys() == {"columns", "index", "data"}:
+        return True
+    return len(value) > 1 and all(
+        isinstance(column, dict) and column and all(map(str.isdigit, column))
+        for column in value.values()
+    )
 
 
 def _read_apps_split(directory: Path) -> Iterator[tuple[str, Document]]:
@@ -106,6 +124,8 @@ def list_data_files(directory: Path) -> list[Path]:
 def _read_json(path: Path) -> Iterator[tuple[str, Any]]:
     if ".riegeli" in path.name:
         raise _error(str(path), "Riegeli cannot be read. Use the data set's Parquet files.")
+    if (match := _DATA_FILE_PATTERN.fullmatch(path.name)) and match["packed"]:
+        raise _error(str(path), "of the compressed formats, only gzip can be read. Unpack it.")
     with path.open("rb") as file:
         is_compressed = file.peek(len(_GZIP_MAGIC)).startswith(_GZIP_MAGIC)
         try:
@@ -118,13 +138,21 @@ def _read_json(path: Path) -> Iterator[tuple[str, Any]]:
 
 
 def _parse_lines(file: Iterator[str], path: Path) -> Iterator[tuple[str, Any]]:
-    """Yield the value of each line, or the items of one list, or one object that spans the lines."""
+    """Yield the value of each line, or the items of one list, or objects that span several lines."""
     lines = ((number, line) for number, line in enumerate(file, 1) if not line.isspace())
     if (first := next(lines, None)) is None:
         return
     start = first[1][:100].strip()
     if start == "{":
-        yield str(path), _parse("".join([first[1], *file]), path, first[0])
+        # jq prints each object on many lines, of which only the first is a brace without indentation.
+        number, parts = first[0], [first[1]]
+        for next_number, line in enumerate(file, first[0] + 1):
+            if line == "{\n" and parts[-1] == "}\n":
+                yield f"{path}, line {number}", _parse("".join(parts), path, number)
+                number, parts = next_number, []
+            parts.append(line)
+        place = str(path) if number == first[0] else f"{path}, line {number}"
+        yield place, _parse("".join(parts), path, number)
     elif start.startswith("["):
         items = _parse("".join([first[1], *file]), path, first[0])
         for number, item in enumerate(items, 1):
@@ -155,7 +183,7 @@ def _read_table(path: Path) -> Iterator[tuple[str, Any]]:
 
     with path.open("rb") as file:
         try:
-            is_arrow = path.suffix == ".arrow"
+            is_arrow = path.suffix.lower() == ".arrow"
             batches = pyarrow.ipc.open_stream(file) if is_arrow else read_parquet_batches(file)
             rows = (
                 batch.slice(n, 1).to_pylist()[0] for batch in batches for n in range(len(batch))

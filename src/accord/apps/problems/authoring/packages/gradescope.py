@@ -7,7 +7,7 @@ import tarfile
 from pathlib import Path
 
 from accord.apps.problems.authoring.packages.model import Autograder, ProblemPackage
-from accord.apps.problems.authoring.packages.settings import PackageSettings
+from accord.apps.problems.authoring.packages.settings import PackageSettings, find_overrides
 from accord.apps.problems.authoring.packages.statements import read_statement
 
 _PROBLEM_KEYS = ("title", "limits", "audience", "requires", "max_source_bytes", "exam")
@@ -42,7 +42,7 @@ def read_autograder(root: Path, scratch: Path) -> ProblemPackage:
             f"{root} has run_autograder, but no setup.sh. Add it, even if it is empty."
         )
 
-    settings = PackageSettings.load(root / "accord.yaml")
+    settings = PackageSettings.load(find_overrides(root))
     settings.reject_unknown((*_PROBLEM_KEYS, *_OWN_KEYS))
     problem = {key: value for key, value in settings.values.items() if key in _PROBLEM_KEYS}
 
@@ -66,9 +66,11 @@ def read_autograder(root: Path, scratch: Path) -> ProblemPackage:
 
 
 def _pack_files(root: Path, archive: Path) -> Path:
+    overrides_name = find_overrides(root).name
+
     def normalize(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
         # These files are left out, so that a new title or limit does not rebuild the image.
-        if entry.name in ("./.git", "./accord.yaml", "./statement.md"):
+        if entry.name in ("./.git", f"./{overrides_name}", "./statement.md"):
             return None
         path = root / entry.name
         is_inside = path.resolve().is_relative_to(root.resolve())

@@ -14,7 +14,7 @@ from typing import Any
 from accord.apps.problems.authoring.packages.input_validators import Input
 from accord.apps.problems.authoring.packages.model import ExampleOutput, Interval
 from accord.apps.problems.authoring.packages.settings import PackageSettings
-from accord.client.case_directories import find_cases, list_directory
+from accord.client.case_directories import find_cases, list_directory, name_beside
 from accord.client.programs import list_files
 
 ROOT_GROUP = "data"
@@ -422,21 +422,21 @@ class GroupTree:
     def _load_case(self, case: Mapping[str, Any], group: PackageSettings) -> dict[str, Any]:
         """Return a test case with its own settings and those of its group."""
         stdin: Path = case["stdin"]
-        own = PackageSettings.load(stdin.with_suffix(".yaml"))
+        own = PackageSettings.load(name_beside(stdin, ".yaml"))
         own.reject_unknown(_CASE_KEYS)
         settings = PackageSettings(
             group.values | own.values, own.location if own.values else group.location
         )
         self._case_settings[stdin] = settings
 
-        path = stdin.relative_to(self._data_dir).with_suffix("").as_posix()
+        path = name_beside(stdin, "").relative_to(self._data_dir).as_posix()
         name = path.removeprefix("secret/")
         name = path if name in self.test_paths else name
         self.test_paths[name] = path
 
         if settings.values.get("full_feedback") and path.startswith("secret/") and not self.notes:
             self.notes.append("full_feedback has no effect: hidden test cases are never shown.")
-        files = stdin.with_suffix(".files")
+        files = name_beside(stdin, ".files")
         fields = {
             "checker_args": list(_validator_args(settings)),
             "args": list(settings.words("args")),
@@ -461,5 +461,5 @@ def _find_inputs(directory: Path) -> Iterator[Path]:
     for path in list_directory(directory):
         if path.is_dir():
             yield from _find_inputs(path)
-        elif path.suffix == ".in":
+        elif path.name.lower().endswith((".in", ".in.txt")):
             yield path

@@ -203,6 +203,8 @@ def _load_ini(path: Path) -> PackageSettings:
     for line in map(str.strip, text.splitlines()):
         if line and line[0] not in ";#[":
             key, _, value = (part.strip() for part in line.partition("="))
+            if key in values:
+                raise ValueError(f"{path}: {key} is given twice. Remove one.")
             quoted = re.match(r"""(["'])(.*)\1""", value)
             values[key] = (quoted[2] if quoted else value.partition(";")[0].strip()) or None
     settings = PackageSettings(values, str(path))

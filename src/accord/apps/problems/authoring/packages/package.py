@@ -46,6 +46,7 @@ def read_package(path: str | Path, scratch: Path | None = None) -> ProblemPackag
     """
     from accord.apps.problems.authoring.packages import gradescope
     from accord.apps.problems.authoring.packages.archive import unpack_package
+    from accord.apps.problems.authoring.packages.unused_files import check_unused_files
 
     path = root = Path(path)
     if not path.exists():
@@ -57,21 +58,22 @@ def read_package(path: str | Path, scratch: Path | None = None) -> ProblemPackag
     if not path.is_dir():
         root = unpack_package(path, scratch / "unpacked")
 
+    with_constants = scratch / "with-constants" / root.resolve().name
     try:
         shared = check_package_links(root, find_repository(root) if path.is_dir() else None)
         if gradescope.is_autograder(root):
             return gradescope.read_autograder(root, scratch)
         gradescope.reject_decorators(root)
-        package = _with_overrides(_read_directory(root, scratch), root)
+        package = _read_directory(root, scratch)
+        unused_notes = check_unused_files(package, root, [with_constants])
+        package = _with_overrides(package, root)
         notes = [
             f"A link leaves the package for its repository's {name}." for name in sorted(shared)
         ]
-        return dataclasses.replace(package, notes=[*notes, *package.notes])
+        return dataclasses.replace(package, notes=[*notes, *package.notes, *unused_notes])
     except (ValueError, OSError) as error:
         # Name the files that the user knows rather than their temporary copies.
-        message = str(error).replace(
-            str(scratch / "with-constants" / root.resolve().name), str(root)
-        )
+        message = str(error).replace(str(with_constants), str(root))
         raise ValueError(message.replace(str(root), str(path))) from error
 
 
@@ -97,10 +99,10 @@ def _read_directory(root: Path, scratch: Path) -> ProblemPackage:
 
 def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
     from accord.apps.problems.authoring.packages.included_tests import isolate_included_tests
-    from accord.apps.problems.authoring.packages.settings import PackageSettings
+    from accord.apps.problems.authoring.packages.settings import PackageSettings, find_overrides
     from accord.apps.problems.authoring.packages.unit_tests import read_isolate
 
-    overrides = PackageSettings.load(root / "accord.yaml")
+    overrides = PackageSettings.load(find_overrides(root))
     limits = overrides.section("limits")
     limits.number("cpu")  # Reject a CPU limit that is not a number.
     problem = {

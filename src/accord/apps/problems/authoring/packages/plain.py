@@ -6,6 +6,7 @@ case's ``1.yaml`` and ``1.files``, as in the Kattis format.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
@@ -14,13 +15,14 @@ from accord.apps.problems.authoring.packages.model import ExampleOutput, Problem
 from accord.apps.problems.authoring.packages.programs import find_program, load_included_code
 from accord.apps.problems.authoring.packages.settings import PackageSettings, load_yaml
 from accord.apps.problems.authoring.packages.statements import read_statement
-from accord.client.case_directories import find_cases, list_directory, natural_sort_key
+from accord.client.case_directories import find_cases, list_directory, name_beside, natural_sort_key
 from accord.client.programs import list_files, load_checker
 
 _TEST_DIRECTORIES = ("data", "tests")
 """The directories that may hold the test cases. If none of these exists, the test cases are in the
 problem's own directory.
 """
+_SAMPLE_DIRECTORIES = ("sample", "samples")
 _PACKAGE_FILES = ("testdata.yaml", "test_group.yaml")
 _CASE_KEYS = ("args", "exit_code", "description")
 _UNREAD_SUFFIXES = (".run", ".rc", ".args", ".yml")
@@ -37,14 +39,15 @@ def read_plain(root: Path) -> ProblemPackage:
         for name in _PACKAGE_FILES:
             if (directory / name).exists():
                 raise ValueError(f"{directory / name} needs a problem.yaml in {root}. Add one.")
-        _reject_unread_settings(directory)
+        found = find_cases(directory, allow_missing_expected=bool(checker or interactor))
+        _reject_unread_settings(directory, {case["name"] for case in found})
 
         prefix = directory.relative_to(data_dir).as_posix().removeprefix("secret").strip("/.")
         cases = [
             case
             | _read_case_settings(case["stdin"])
             | {"name": f"{prefix}/{case['name']}".lstrip("/")}
-            for case in find_cases(directory, allow_missing_expected=bool(checker or interactor))
+            for case in found
         ]
 
         # Do not descend from the top directory, whose subdirectories may hold other things, such as
@@ -56,7 +59,7 @@ def read_plain(root: Path) -> ProblemPackage:
         return cases
 
     hidden_dir = data_dir / "secret" if (data_dir / "secret").is_dir() else data_dir
-    samples = collect(data_dir / "sample")
+    samples = [case for name in _SAMPLE_DIRECTORIES for case in collect(data_dir / name)]
     hidden = collect(hidden_dir)
     if not hidden:
         raise ValueError(
@@ -86,10 +89,10 @@ def read_plain(root: Path) -> ProblemPackage:
     )
 
 
-def _reject_unread_settings(directory: Path) -> None:
+def _reject_unread_settings(directory: Path, case_names: Collection[str]) -> None:
     """Raise ValueError for a file that says how a test case runs, but would be ignored."""
     for path in list_directory(directory):
-        has_input = path.with_suffix(".in").is_file()
+        has_input = path.stem in case_names
         is_of_case = has_input or path.with_suffix(".out").is_file()
         if is_of_case and path.suffix in _UNREAD_SUFFIXES:
             raise ValueError(
@@ -104,7 +107,7 @@ def _reject_unread_settings(directory: Path) -> None:
 
 def _read_case_settings(stdin: Path) -> dict[str, Any]:
     """Return the fields of a test case that come from its ``.yaml`` and ``.files``."""
-    path = stdin.with_suffix(".yaml")
+    path = name_beside(stdin, ".yaml")
     settings = PackageSettings(load_yaml(path, as_text=True), str(path))
     settings.reject_unknown(_CASE_KEYS)
     if not isinstance(settings.values.get("args", []), list):
@@ -113,7 +116,7 @@ def _read_case_settings(stdin: Path) -> dict[str, Any]:
     if not exit_code.isdecimal():
         raise settings.error("exit_code", "must be a number from 0 to 255")
 
-    files = stdin.with_suffix(".files")
+    files = name_beside(stdin, ".files")
     fields = {
         "args": list(settings.words("args")),
         "exit_code": int(exit_code),

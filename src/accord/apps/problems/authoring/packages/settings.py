@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import difflib
 import math
+import re
 from collections.abc import Collection, Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from accord.client.case_directories import list_directory
 from accord.client.text import read_text
 
+if TYPE_CHECKING:
+    from yaml import MappingNode, ScalarNode
+
+_OVERRIDES_PATTERN = re.compile(r"accord\.ya?ml(\.txt)?", re.IGNORECASE)
 _MAX_YAML_VALUES = 1_000_000
 """The most values in one YAML file. Aliases can make a small file expand to any number."""
 
@@ -25,8 +31,7 @@ def load_yaml(path: Path, *, as_text: bool = False) -> dict[str, Any]:
         return {}
     text = read_text(path)
     try:
-        loader = yaml.BaseLoader if as_text else yaml.SafeLoader
-        document = yaml.load(text, loader)  # noqa: S506  # both are safe
+        document = yaml.load(text, _make_loader(as_text=as_text))  # noqa: S506  # it is safe
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
         raise ValueError(f"{path} is not valid YAML. Line {line}: {error.problem}.") from error
@@ -37,6 +42,54 @@ def load_yaml(path: Path, *, as_text: bool = False) -> dict[str, Any]:
     if document is None or isinstance(document, dict):
         return {str(key): value for key, value in (document or {}).items()}
     raise ValueError(f"{path} must be a YAML mapping, such as name: Two sums.")
+
+
+def _make_loader(*, as_text: bool) -> Any:
+    import yaml
+
+    base: Any = yaml.BaseLoader if as_text else yaml.SafeLoader
+
+    class Loader(base):  # type: ignore[misc]  # the base class is chosen at run time
+        def compose_mapping_node(self, anchor: str | None) -> MappingNode:
+            node: MappingNode = super().compose_mapping_node(anchor)
+            _check_keys(node)
+            return node
+
+    return Loader
+
+
+def _check_keys(mapping: MappingNode) -> None:
+    """Raise MarkedYAMLError for a key whose value, or another key's, would get lost."""
+    import yaml
+
+    seen = set()
+    for key, value in mapping.value:
+        if not isinstance(key, yaml.ScalarNode):
+            continue
+
+        problem = ""
+        if key.value in seen:
+            problem = f"{key.value[:100]} is given twice. Join the two, or remove one"
+        elif mapping.flow_style and isinstance(value, yaml.ScalarNode) and _is_absent(value):
+            problem = (
+                f"{key.value[:100]} has no value. Write a number with a point, and a space after "
+                "each colon, as in limits: {cpu: 1.5}"
+            )
+        if problem:
+            raise yaml.MarkedYAMLError(problem=problem, problem_mark=key.start_mark)
+        seen.add(key.value)
+
+
+def _is_absent(value: ScalarNode) -> bool:
+    return not value.value and not value.style  # quotes give it a style
+
+
+def find_overrides(root: Path) -> Path:
+    """Return the path of a package's ``accord.yaml``, however it is spelled. Raises ValueError for two."""
+    paths = [path for path in list_directory(root) if _OVERRIDES_PATTERN.fullmatch(path.name)]
+    if len(paths) > 1:
+        raise ValueError(f"{paths[0]} and {paths[1].name} both have settings. Remove one.")
+    return paths[0] if paths else root / "accord.yaml"
 
 
 def _has_too_many_values(document: object) -> bool:
@@ -55,6 +108,7 @@ class PackageSettings:
 
     def __init__(self, values: Mapping[Any, Any], location: str) -> None:
         self.values = {str(key): value for key, value in values.items() if value is not None}
+        self._keys = [*map(str, values)]
         self.location = location
 
     @classmethod
@@ -70,7 +124,7 @@ class PackageSettings:
 
     def reject_unknown(self, known: Collection[str]) -> None:
         """Raise ValueError for the first key that is not among ``known``."""
-        for key in self.values:
+        for key in self._keys:
             if key not in known:
                 raise self.error(key, f"is not a key of this format. {suggest(key, known)}")
 

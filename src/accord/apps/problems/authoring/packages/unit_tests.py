@@ -17,7 +17,7 @@ from accord.apps.problems.authoring.packages.model import (
     UnitTests,
 )
 from accord.apps.problems.authoring.packages.programs import describe_included_code
-from accord.apps.problems.authoring.packages.settings import PackageSettings
+from accord.apps.problems.authoring.packages.settings import PackageSettings, find_overrides
 from accord.apps.problems.authoring.packages.statements import read_statement
 from accord.client.programs import SUFFIXES_BY_LANGUAGE, list_files
 
@@ -42,7 +42,7 @@ def read_unit_tests(root: Path) -> ProblemPackage:
     """Load the problem. Raises ValueError, naming the file and the fix."""
     directory = root / DIRECTORY_NAME
     examples = find_examples(root, packaged=False)
-    settings = PackageSettings.load(root / "accord.yaml").section(DIRECTORY_NAME)
+    settings = PackageSettings.load(find_overrides(root)).section(DIRECTORY_NAME)
     settings.reject_unknown(_KEYS)
 
     files = {n: p for n, p in list_files(directory).items() if "__pycache__" not in Path(n).parts}
