@@ -71,7 +71,7 @@ def test_unrelated_variable_with_a_setting_prefix_is_ignored():
     assert load(None, env, {}).data == "/data"
 
 
-@pytest.mark.parametrize("text", ["port = ", b"\xff\xfe", "[gateway]\nport = 'x'", "gateway = 1"])
+@pytest.mark.parametrize("text", ["port = ", b"\xff", "[gateway]\nport = 'x'", "gateway = 1"])
 def test_unparsable_file_error_names_the_file(file, text):
     path = file(text)
     with pytest.raises(Invalid, match=r"accord\.toml"):

@@ -23,6 +23,7 @@ from tests.support.judicator_harness import JudicatorHarness
 
 NOT_HOLDERS = {
     "_Marks": "It names uploads that may be deleted.",
+    "Resolution": "It is in an executor's cache, and names a registry's layers.",
     "SpilledCases.verdicts": "It is a checksum.",
     "ProblemVersion.samples": "Their contents are inline. Of a larger file, only the name is used.",
 }

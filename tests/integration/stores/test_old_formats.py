@@ -5,7 +5,6 @@ from __future__ import annotations
 import csv
 import io
 import itertools
-import json
 import logging
 import sqlite3
 import tarfile
@@ -387,12 +386,12 @@ class TestSqlite(OldFormatsSuite):
             "rows": {"ada": ["Ada", "secret", "http://localhost/sign-in#secret"]},
         }
         with self.open(self.unpack("0.7.0")) as (store, blobs):
-            store.put_if_absent("course-roster/tokens", json.dumps(roster).encode())
+            store.put_if_absent("course-roster/tokens", encode(roster))
 
             migrate_documents(store, blobs, SystemClock())
 
             (stored,) = store.scan_prefix("course-roster/tokens")
-            assert json.loads(stored.value) == {"columns": ["name"], "rows": {"ada": ["Ada"]}}
+            assert Decoder(dict)(stored.value) == {"columns": ["name"], "rows": {"ada": ["Ada"]}}
 
     def test_a_sweep_of_0_7_goes_on_without_quoting_its_values(self):
         recording = self.unpack("0.7.0")

@@ -32,6 +32,7 @@ from accord.cli.user.map import (
     task_builder,
 )
 from accord.client import Batch
+from accord.client.text import BadText
 from accord.core.model.errors import Invalid
 from accord.core.model.parameter_syntax import parse_parameters
 from accord.core.model.parameters import RangeAxis
@@ -247,7 +248,7 @@ def test_lines_of_stdin_are_arguments_one_for_one(pipe):
     jobs: list[MapJob] = []
     while not arguments.is_exhausted:
         jobs += arguments.take(2, 5.0)
-    assert [job.argument for job in jobs] == ["one", "", "two words ", "€\r", "no end"]
+    assert [job.argument for job in jobs] == ["one", "", "two words ", "€", "no end"]
     assert [job.number for job in jobs] == [1, 2, 3, 4, 5]
 
 
@@ -285,7 +286,7 @@ def test_incomplete_line_does_not_block(pipe):
 def test_undecodable_line_is_reported_by_number(pipe):
     file, sink = pipe
     sink.write(b"fine\n\xff\n")
-    with pytest.raises(CliError, match="Line 2 of stdin"):
+    with pytest.raises(BadText, match="stdin, line 2"):
         ArgumentReader(None, file).take(9, 5.0)
 
 

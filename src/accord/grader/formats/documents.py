@@ -145,11 +145,13 @@ def _parse_lines(file: Iterator[str], path: Path) -> Iterator[tuple[str, Any]]:
     start = first[1][:100].strip()
     if start == "{":
         # jq prints each object on many lines, of which only the first is a brace without indentation.
-        number, parts = first[0], [first[1]]
+        number = first[0]
+        parts = [first[1]]
         for next_number, line in enumerate(file, first[0] + 1):
             if line == "{\n" and parts[-1] == "}\n":
                 yield f"{path}, line {number}", _parse("".join(parts), path, number)
-                number, parts = next_number, []
+                number = next_number
+                parts = []
             parts.append(line)
         place = str(path) if number == first[0] else f"{path}, line {number}"
         yield place, _parse("".join(parts), path, number)

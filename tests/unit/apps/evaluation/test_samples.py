@@ -46,7 +46,7 @@ def write(directory: Path, problems: list[Any], samples: list[Any]) -> Path:
     [
         (b'{"task_id": "A/0", "completion": "x', "not JSON"),
         (b'"text"', "JSON object"),
-        (b"\xff", "cannot be read"),
+        (b"\xff", "not UTF-8"),
         (b'{"task_id": "A/9", "completion": ""}', "no problem A/9"),
         (b'{"task_id": "A/0", "text": ""}', "task_id, text.*--field reply="),
         (b'{"task_id": "A/0", "completion": [1]}', "must be a string"),

@@ -136,7 +136,8 @@ def _compute_checksum(key: str, encoded: bytes) -> bytes:
 def _read_file(path: Path) -> bytes:
     """Return the encoded resolution in a file. Raises OSError or Corrupt."""
     data = path.read_bytes()
-    checksum, encoded = data[:_CHECKSUM_BYTES], data[_CHECKSUM_BYTES:]
+    checksum = data[:_CHECKSUM_BYTES]
+    encoded = data[_CHECKSUM_BYTES:]
     if checksum != _compute_checksum(path.name, encoded):
         raise Corrupt(f"The file {path} has the wrong checksum.")
     return encoded

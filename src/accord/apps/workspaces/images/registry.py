@@ -182,7 +182,8 @@ class Repository:
         except _Missing as error:
             raise self._describe_missing(version, error) from error
 
-        manifest, document = found.manifest, found.documents[-1]
+        manifest = found.manifest
+        document = found.documents[-1]
         for layer in manifest.layers:  # as ``download`` delivers them
             layer.media_type = layer.media_type.removesuffix("+zstd")
 
