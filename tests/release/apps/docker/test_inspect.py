@@ -176,7 +176,7 @@ def test_current_compose_prints_what_it_does_on_docker(
         "exec default wc -l /copy",
         "down --volumes",
         "run --rm default echo once",
-        "down",
+        "down 2> /dev/null",  # without a network, it warns that nothing is left
         "ls --all --format json",
     ]
 
