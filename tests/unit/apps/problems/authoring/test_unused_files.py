@@ -47,7 +47,7 @@ def test_samples_in_the_plural_are_visible(read):
 @pytest.mark.parametrize(
     ("files", "message"),
     [
-        (PLAIN | {"2.in": "", "2.ans": ""}, "2.ans looks like a test"),
+        (PLAIN | {"2.in": "", "2.ans": ""}, "2.in looks like a test"),
         (PLAIN | {"public/2.in": ""}, "public/2.in looks like a test"),
         (PLAIN | {"secret/input2.txt": ""}, "input2.txt looks like a test"),
         (PLAIN | {"secret/2.out": ""}, "2.out looks like a test"),

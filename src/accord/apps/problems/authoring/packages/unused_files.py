@@ -58,7 +58,7 @@ def check_unused_files(package: ProblemPackage, root: Path, copies: Sequence[Pat
 
     # The output of a program or of LaTeX lies beside its source.
     stems = {name_beside(path, "") for path in (*used, *root.glob("*.tex")) if path.name}
-    for path in unused:
+    for path in sorted(unused, key=lambda each: each.suffix != ".in"):  # its input names a test
         is_leftover = path.suffix == ".out" and (path.stem == "a" or name_beside(path, "") in stems)
         if _TEST_PATTERN.fullmatch(path.name) and not is_leftover:
             raise ValueError(
