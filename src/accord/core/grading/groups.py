@@ -8,7 +8,6 @@ group's own test cases come before its subgroups, so the test cases are in the o
 from __future__ import annotations
 
 import math
-import statistics
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import Annotated, NamedTuple
 
@@ -28,7 +27,7 @@ thirds.
 """
 _AGGREGATIONS: Mapping[str, Callable[[Sequence[float]], float]] = {
     "sum": math.fsum,
-    "avg": statistics.fmean,
+    "avg": lambda scores: math.fsum(scores) / len(scores),  # ``statistics`` is slow to import
     "min": min,
     "max": max,
 }
