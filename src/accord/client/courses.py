@@ -2,16 +2,34 @@
 
 from __future__ import annotations
 
+import contextlib
+import datetime
+import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import IO, Unpack
 from urllib.parse import quote
+from zoneinfo import ZoneInfo
 
+from accord.client.errors import Invalid
 from accord.client.model import Assignment
 from accord.client.options import AdjustmentOptions, AssignmentOptions, CourseOptions, MemberOptions
 from accord.client.problems import ProblemMethods, target_path
 from accord.client.responses import AddedMember, Adjustment, Course, Member, Scoreboard
 
 _COURSES_PATH = "/api/v1/courses"
+
+
+def _find_local_timezone() -> str:
+    """Return the IANA name of this machine's time zone. Raises Invalid if it has none."""
+    import tzlocal  # few commands need it
+
+    with contextlib.suppress(LookupError):
+        name = tzlocal.get_localzone_name() or "UTC"  # a container may have no setting
+        # tzlocal passes over a variable such as TZ=PST8, which has an offset but no name.
+        now = datetime.datetime.now(ZoneInfo(name))  # noqa: TID251  # the client has no Clock
+        if name == os.environ.get("TZ") or now.utcoffset() == now.astimezone().utcoffset():
+            return "UTC" if name == "Etc/UTC" else name
+    raise Invalid("This machine's time zone has no name. Give a timezone, such as Europe/Berlin.")
 
 
 class CourseMethods(ProblemMethods):
@@ -31,10 +49,12 @@ class CourseMethods(ProblemMethods):
 
         Omitted fields are unchanged. ``problems`` lists all assignments in order; a new name assigns that
         problem. ``contest`` has ``starts`` and ``ends``, and optionally ``ranking``, ``penalty_minutes``
-        and ``freeze_minutes``. None removes it.
+        and ``freeze_minutes``. None removes it. A new course's ``timezone`` is by default this machine's.
 
         Raises Forbidden unless you are a teacher, and Invalid, naming the field.
         """
+        if not fields.get("timezone") and all(c["name"] != name for c in self.courses()):
+            fields["timezone"] = _find_local_timezone()
         course: Course = self._http.json("PUT", _course_path(name), idempotent=True, json=fields)
         return course
 

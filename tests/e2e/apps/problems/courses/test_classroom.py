@@ -18,7 +18,7 @@ import pytest
 from playwright.sync_api import Browser, Page, Request, expect
 
 from tests.support.browser import TIMEOUT_MILLISECONDS
-from tests.support.command_line import accord
+from tests.support.command_line import accord, start_accord
 from tests.support.running_server import RunningServer
 
 pytestmark = pytest.mark.timeout(600)
@@ -113,6 +113,17 @@ def test_a_students_command_exits_with_0_only_for_a_correct_program(
     student: dict[str, Any] = {**school.teacher, "ACCORD_TOKEN": row["token"]}
     result = accord(None, "problem", "submit", name, "sum.py", cwd=school.directory, **student)
     assert result.returncode == code, result.stderr
+
+
+def test_a_new_course_takes_the_time_zone_of_its_creator(school: School) -> None:
+    def run(zone: str, *arguments: str) -> bytes:
+        with start_accord(None, "course", *arguments, **school.teacher, TZ=zone) as command:
+            return b"".join(command.communicate())
+
+    assert b"with times in America/Los_Angeles" in run("America/Los_Angeles", "create", "west")
+    run("Asia/Tokyo", "set", "west", "--title", "West")
+    assert b"America/Los_Angeles" in run("UTC", "show", "west")
+    assert b"time zone has no name" in run("XYZ+8", "create", "nowhere")
 
 
 def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
