@@ -328,7 +328,9 @@ def test_reference_reports_only_what_the_test_needs(cluster):
         ("os.system('true')\nf(1)", "starts a process"),
         ("class Sub(Base): ...\nSub()", "cannot extend"),
         ("import main\nassert 'os' not in vars(main)", "lists the names"),
-        ("import builtins\nbuiltins.pow = None\nf(1)", "replaces a builtin"),
+        ("import builtins\n(lambda b: setattr(b, 'pow', None))(builtins)\nf(1)", "a builtin"),
+        ("def check():\n    math.isqrt = None\n    f(1)\ncheck()", "assigns to math.isqrt"),
+        ("f(1)\nassert 'statistics' not in sys.modules", "reads sys.modules"),
         ("import warnings\nwarnings.simplefilter('error')\nf(1)", "warnings"),
         ("sys.setrecursionlimit(200)\nf(1)", "its own process"),
         ("sys.set_int_max_str_digits(0)\nf(1)", "its own process"),
@@ -346,6 +348,11 @@ def test_reference_finds_a_test_that_cannot_be_isolated(cluster, test, reason):
     result = judge(cluster, program, test, **run_reference(cluster, program, test))
     assert (result.verdict, is_isolated(result)) == (Verdict.OK, False)
     assert reason in str(result.test_isolation)
+
+
+def test_an_assignment_that_does_not_run_leaves_a_test_isolated(cluster):
+    test = "def other():\n    math.isqrt = None\nsys.stdout = io.StringIO()\nassert f([2, 1])"
+    assert is_isolated(judge(cluster, SORT, test, **run_reference(cluster, SORT, test)))
 
 
 def test_test_that_looks_for_shared_memory_is_not_isolated(cluster):

@@ -22,6 +22,8 @@ from accord.core.grading.syntax_trees import list_nodes, list_read_names
 from accord.grader import python_source
 from accord.grader.errors import DataError
 from accord.grader.tasks.preludes import find_usual_import
+from accord.sandbox.guest.runtime.accord_isolation.module_use import find_module_uses
+from accord.sandbox.guest.runtime.accord_isolation.script import USUAL_MODULES
 
 PROGRAM_MODULES = ("solution", "main")
 """The names under which tests import the program, unless their row names another."""
@@ -171,7 +173,9 @@ def find_needs(
     the program. ``fixed_files`` are the paths of its files that the program cannot change, and
     ``class_modules`` those of the program's other modules that define classes.
     """
-    usage = ProgramUsage(python_source.parse(test), entry_points)
+    tree = python_source.parse(test)
+    usage = ProgramUsage(tree, entry_points)
+    module = own_module or find_program_module(test)
 
     obstacle = ""
     if len(entry_points) > 1 and not (is_declared or list_named_entry_points(test, own_module)):
@@ -184,10 +188,11 @@ def find_needs(
         obstacle = f"The test shares the classes of {min(shared)}, and there is no solution to try that with."
     elif not has_solution:
         imports = _find_imports(test, own_code, entry_points)
-        obstacle = _find_obstacle(usage, imports, fixed_files)
+        uses = find_module_uses(tree, [module or "main"], USUAL_MODULES)
+        obstacle = uses[min(uses)] if uses else _find_obstacle(usage, imports, fixed_files)
 
     return Needs(
-        module=own_module or find_program_module(test),
+        module=module,
         interface=tuple(sorted(usage.members.union(interface))),
         write_back=usage.expects_changes(),
         obstacle=obstacle,

@@ -341,6 +341,7 @@ def test_a_compressed_field_is_bounded(data, count, message):
         ("assert isclose(f(), math.pi)", ""),
         ("assert f(list_node([1]))", "list_node, which the problem does not define"),
         ("assert f(1)\nassert f(lambda: 1)", "passes a function"),
+        ("math.isqrt = None\nassert f(1)", "assigns to math.isqrt"),
         ("open('a', 'w').close()\nassert f('a')", "uses open"),
     ],
 )

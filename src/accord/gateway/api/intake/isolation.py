@@ -155,6 +155,8 @@ def find_needs(test: bytes, context: TestContext) -> TestNeeds:
     ('push',)
     >>> find_needs(b"assert apply(lambda x: x, 1) == 1", TestContext()).obstacle
     'The test passes a function to the program.'
+    >>> find_needs(b"math.isqrt = None; root(4)", TestContext()).obstacle
+    'The test assigns to math.isqrt.'
     """
     if not test or len(test) > _MAX_TEST_BYTES:
         return TestNeeds()
@@ -181,11 +183,21 @@ def _find_needs(test: bytes, context: TestContext) -> TestNeeds:
         forbidden = calls & _FORBIDDEN_CALLS
         obstacle = f"The test uses {min(forbidden or calls)}."
         return replace(needs, obstacle=obstacle, is_certain=bool(forbidden))
+    if use := _find_module_use(tree, context.modules):
+        return replace(needs, obstacle=use)
     if unknown := undefined - entry_points:
         names = ", ".join(sorted(unknown))[:_MAX_QUOTED_CHARS]
         obstacle = f"The test uses {names}, which it does not define, and which is no entry point."
         return replace(needs, obstacle=obstacle)
     return replace(needs, obstacle=OPERATOR_OBSTACLE) if usage.applies_operator() else needs
+
+
+def _find_module_use(test: ast.Module, program_modules: Collection[str]) -> str:
+    # The tester's code is slow to import, and accord run imports this module for every program.
+    from accord.sandbox.guest.runtime.accord_isolation import module_use, script
+
+    uses = module_use.find_module_uses(test, program_modules, script.USUAL_MODULES)
+    return uses[min(uses)][:_MAX_QUOTED_CHARS] if uses else ""
 
 
 def _parse(source: bytes) -> ast.Module:

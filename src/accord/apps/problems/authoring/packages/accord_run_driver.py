@@ -4,6 +4,8 @@
 standard library.
 """
 
+# accord: test runner
+
 from __future__ import annotations
 
 import os

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 TEST_FILE_NAME = "<test>"
 OUTPUT_PATH = ".accord-output"
 """An isolated test's standard output and error go to this file."""
-_USUAL_MODULES = (
+_USUAL_MODULE_NAMES = (
     "bisect cmath collections contextlib copy datetime decimal fractions functools hashlib heapq io "
     "itertools json math numpy operator os pathlib random re statistics string sys tempfile time typing "
     "unittest"
@@ -42,10 +42,11 @@ _USUAL_MEMBERS = {
     "pathlib": "Path",
     "typing": "Any Callable Dict Iterable List Optional Set Tuple Union",
 }
+USUAL_MODULES = _USUAL_MODULE_NAMES.split()
 USUAL_IMPORTS = {
     "np": ("numpy", ""),
     "pd": ("pandas", ""),
-    **{module: (module, "") for module in _USUAL_MODULES.split()},
+    **{module: (module, "") for module in USUAL_MODULES},
     **{name: (module, name) for module, names in _USUAL_MEMBERS.items() for name in names.split()},
 }
 """The (module, attribute) for each name that a test may use without importing it.

@@ -22,7 +22,7 @@ from .names import ProgramImporter, describe_undeclared_name
 from .script import OUTPUT_PATH, TEST_FILE_NAME, USUAL_IMPORTS, Script, describe_error
 from .suite import SuiteFailure
 from .values import Unsupported
-from .watch import watch_skips, watch_test
+from .watch import watch_module_uses, watch_skips, watch_test
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -194,6 +194,8 @@ class IsolatedRun:
             os.unlink(options.path)
 
         watch_test(self.connection)
+        if options.mode == "reference":
+            watch_module_uses(self.connection, script.source, options.modules)
         sys.meta_path.insert(0, self._importer)
 
         if os.path.exists(_HELPERS_PATH):

@@ -16,8 +16,8 @@ import os
 import sys
 from importlib.machinery import PathFinder
 
-from .loader import WorkDir
-from .script import TEST_FILE_NAME
+from .loader import WorkDir, read_file
+from .script import TEST_FILE_NAME, USUAL_MODULES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 _REFERENCE_FILE_NAME = "<canonical solution>"
 """A test may run its own copy of a reference solution, compiled under this name."""
+_RUNNER_MARK = b"# accord: test runner"
+"""Accord's own runners have this comment. They change their modules for the tests, not for the program."""
 _WRITES_FILE = "The test writes a file."
 _PATCHES = "The test patches something."
 _SEEDS = "The test seeds random numbers."
@@ -199,6 +201,41 @@ def _install_hooks() -> None:
         {**_PATCHING_FUNCTIONS, **_SEEDING_FUNCTIONS, **_WARNING_FUNCTIONS, **_VIEW_FUNCTIONS},
         on_call,
     )
+
+
+def watch_module_uses(connection: ProgramConnection, source: bytes, modules: Sequence[str]) -> None:
+    """From now on, note it as an obstacle if the test runs a line that ``find_module_uses`` names.
+
+    ``source`` is that of the test's main file. Tracing is slow, so it begins only at a file with such a line.
+    """
+    import _ast
+
+    from .module_use import find_module_uses  # only the trial of a reference solution needs it
+
+    work_dir = WorkDir()
+    uses_by_file: dict[str, dict[int, str]] = {}
+
+    def trace_call(frame: FrameType, _event: str, _argument: object) -> Any:
+        return trace_line if uses_by_file.get(frame.f_code.co_filename) else None
+
+    def trace_line(frame: FrameType, _event: str, _argument: object) -> Any:
+        reason = uses_by_file[frame.f_code.co_filename].get(frame.f_lineno)
+        if reason:
+            connection.note_obstacle(reason)
+        return trace_line
+
+    def on_event(event: str, args: tuple[Any, ...]) -> None:
+        path = getattr(args[0], "co_filename", "") if event == "exec" else ""
+        if path != TEST_FILE_NAME and not (work_dir.has_file(path) and os.path.isfile(path)):
+            return
+        code = source if path == TEST_FILE_NAME else read_file(path)
+        if _RUNNER_MARK not in code:
+            tree = compile(code, path, "exec", _ast.PyCF_ONLY_AST, dont_inherit=True)
+            uses_by_file[path] = find_module_uses(tree, modules, USUAL_MODULES)
+        if uses_by_file.get(path):
+            sys.settrace(trace_call)
+
+    sys.addaudithook(on_event)
 
 
 def _is_writing(path: object, _mode: object, flags: int) -> bool:

@@ -5,6 +5,8 @@ from which the problem's test cases are built. ``accord-modules.json`` then name
 modules.
 """
 
+# accord: test runner
+
 from __future__ import annotations
 
 import ast
