@@ -60,6 +60,11 @@ _KATTIS_TESTLIB_PATTERN = re.compile(rb"OK_EXIT_CODE\s+42")
 _MAIN_FILE_STEMS = ("__main__", "main")
 
 
+def is_source_file(name: str) -> bool:
+    """Return whether a file name has the suffix of a known language."""
+    return any(map(name.endswith, SUFFIXES_BY_LANGUAGE.values()))
+
+
 def list_files(path: Path) -> dict[str, Path]:
     """Return a single file, or all files under a directory except hidden ones, by relative path."""
     if not path.is_dir():

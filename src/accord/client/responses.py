@@ -381,7 +381,9 @@ class ScoreboardRow(TypedDict):
     user: str
     score: float
     problems: Mapping[str, Mapping[str, object]]
-    """The ``score``, ``max_score``, ``attempts``, ``outdated_submissions`` and ``task``, by assignment."""
+    """The ``score``, ``max_score``, ``attempts``, ``outdated_submissions``, ``state`` and ``task``, by
+    assignment.
+    """
     max_score: NotRequired[float]
     """The maximum of this user's ``score``. A contest has none."""
     name: NotRequired[str]

@@ -60,6 +60,7 @@ from accord.executor.run.case import (
 from accord.executor.run.checker import CHECKER_SNAPSHOT_PREFIX
 from accord.executor.run.context import NO_CASE_CUTOFF, CaseChunk, Run, StopReason
 from accord.executor.run.failures import RunFailed, failure_from, internal_failure
+from accord.executor.run.included_tests import prepare_program
 from accord.executor.run.machine_faults import confirm_verdict
 from accord.executor.run.outputs import COMPILE_PREFIX, STREAM_NAMES, Outputs
 from accord.executor.run.preload import can_preload
@@ -105,7 +106,7 @@ def run_cases(run: Run, outputs: Outputs) -> Result:
     run.is_confidential = starts_confidential(run.assignment.task)
     with create_case_runner(run, plan) as runner:
         runner.open()
-        compiled, verdict = runner.prepare(outputs)
+        compiled, verdict = prepare_program(run, runner, plan, outputs)
         compiled = compiled and outputs.with_streams(compiled, COMPILE_PREFIX)
         if verdict is not Verdict.OK:
             return Result(verdict=verdict, compile=compiled, points=0.0 if plan.test_set else None)

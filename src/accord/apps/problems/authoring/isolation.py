@@ -16,8 +16,10 @@ from accord.apps.problems.authoring.trials import TrialRun
 from accord.client import Invalid
 from accord.core.grading.function_tests import PYTHON_PROTOCOL
 from accord.core.model.result import TestIsolation, combine_isolations
+from accord.core.model.units import pluralize
 
 _MODE_FIELDS = ("unisolated", "interface", "write_back")
+_MAX_NAMED_TESTS = 5
 
 Document = dict[str, Any]
 
@@ -27,8 +29,20 @@ def has_function_tests(problem: Mapping[str, Any]) -> bool:
     return isinstance(interactor, Mapping) and interactor.get("protocol") == PYTHON_PROTOCOL
 
 
+def refuse_unisolated(reason: str) -> Invalid:
+    """Return the error for tests that cannot be isolated, and that the teacher has not accepted."""
+    return Invalid(
+        f"{reason} A submission can read a test that is not isolated, and forge its points. To accept "
+        "that, add unit_tests: {isolate: where_possible} to accord.yaml, or upload the package with "
+        '"Accept tests that cannot be isolated".'
+    )
+
+
 def decide_isolation(
-    problem: Document, run_accepted: Callable[[Document], Mapping[str, TrialRun]]
+    problem: Document,
+    run_accepted: Callable[[Document], Mapping[str, TrialRun]],
+    *,
+    accepts_unisolated: bool,
 ) -> None:
     """Record in each test case of ``problem`` whether and how it is isolated.
 
@@ -36,7 +50,7 @@ def decide_isolation(
     holds the reason. Values that the teacher has set are kept.
 
     ``run_accepted`` runs the accepted examples on a problem, and returns their runs by name. Without such
-    examples nothing changes. Raises Invalid if the problem requires isolation and a test cannot have it.
+    examples nothing changes. Raises Invalid if a test cannot be isolated, unless the teacher accepts that.
     """
     tester = problem["interactor"]
     cases = [case for group in problem["groups"] for case in group.get("cases", ())]
@@ -50,6 +64,12 @@ def decide_isolation(
     trial["groups"] = [{"cases": trial_cases, "stop_at_failure": False}]
     runs = [_read_isolations(name, run, len(cases)) for name, run in run_accepted(trial).items()]
 
+    is_requested = tester.get("isolated") or tester.get("require_isolation")
+    is_decided = all(case.keys() & {"interface", "unisolated"} for case in cases)
+    if not (runs or is_requested or is_decided or accepts_unisolated):
+        raise refuse_unisolated("To isolate the tests, put a solution into submissions/accepted.")
+
+    obstacles = []
     entry_points = set(tester.get("entry_points", ()))
     for index, case in enumerate(cases):
         isolation = combine_isolations(run[index] for run in runs)
@@ -66,10 +86,17 @@ def decide_isolation(
         elif tester.get("require_isolation") or case.keys() & _MODE_FIELDS:
             raise Invalid(
                 f"The test {case.get('name') or index + 1} cannot be isolated. {isolation.reason} "
-                "Change it, or remove isolate: true from accord.yaml."
+                "Change it, or write isolate: where_possible in accord.yaml."
             )
         else:
             case["unisolated"] = isolation.reason
+            name = case.get("name") or index + 1
+            obstacles.append(f"The test {name} cannot be isolated. {isolation.reason}")
+
+    if obstacles and not accepts_unisolated:
+        others = len(obstacles[_MAX_NAMED_TESTS:])
+        ending = f" The same holds for {pluralize(others, 'other test')}." if others else ""
+        raise refuse_unisolated(" ".join(obstacles[:_MAX_NAMED_TESTS]) + ending)
     tester["entry_points"] = sorted(entry_points)
 
 

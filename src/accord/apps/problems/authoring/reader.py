@@ -19,10 +19,10 @@ import msgspec
 
 from accord.apps.problems.authoring import guest, packages
 from accord.apps.problems.authoring.packages.model import ProblemPackage
-from accord.apps.problems.model import unit_tests
 from accord.cli.user.run import describe_outcome
 from accord.client import Client, Conflict, Limits
 from accord.config import Settings
+from accord.core.grading import unit_tests
 from accord.core.lifecycle.admission import check_path
 from accord.core.model.errors import Invalid, TooLarge
 from accord.core.model.limits import MIB

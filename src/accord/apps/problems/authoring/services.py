@@ -14,7 +14,11 @@ from urllib.parse import quote
 
 from accord.apps.problems.authoring.gradescope import push_autograder
 from accord.apps.problems.authoring.input_validation import validate_inputs
-from accord.apps.problems.authoring.isolation import decide_isolation, has_function_tests
+from accord.apps.problems.authoring.isolation import (
+    decide_isolation,
+    has_function_tests,
+    refuse_unisolated,
+)
 from accord.apps.problems.authoring.packages.model import ProblemPackage
 from accord.apps.problems.authoring.pdf_pictures import convert_pdf_pictures
 from accord.apps.problems.authoring.trials import Trial, TrialRun, may_need_pypy
@@ -44,6 +48,9 @@ def push_package(
     is set. If neither ``audience`` nor the package gives an audience, the current one is kept. ``report``
     receives lines of progress.
     """
+    if package.exposed_tests and not package.accepts_unisolated:
+        raise refuse_unisolated(package.exposed_tests)
+
     client = bind_to_courses(client, name, audience or package.problem.get("audience"))
     resolve_files = partial(_resolve_files, client, report, {})
     problem = resolve_files(convert_pdf_pictures(client, package.problem, report))
@@ -89,7 +96,7 @@ def push_package(
             return verifier.run_python(files)
 
     if has_function_tests(problem):
-        decide_isolation(problem, run_accepted)
+        decide_isolation(problem, run_accepted, accepts_unisolated=package.accepts_unisolated)
 
     with verifier_for(problem) as verifier:
         trials = [*verifier.check_outputs(), *verifier.check_submissions()]

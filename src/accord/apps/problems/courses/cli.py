@@ -36,7 +36,7 @@ CourseName = Annotated[str, Argument(metavar="COURSE", help="The name of the cou
 MemberName = Annotated[str, Argument(help="The member's user name.")]
 Title = Annotated[str | None, Option(help="The title of the course.")]
 Timezone = Annotated[
-    str | None, Option(help="The time zone of deadlines, such as Europe/Berlin. Default: UTC.")
+    str | None, Option(help="The time zone of deadlines, such as Europe/Berlin. At first, yours.")
 ]
 Problems = Annotated[
     list[str] | None,
@@ -65,8 +65,9 @@ def create(
     with connect(url, token) as client:
         if any(course["name"] == name for course in client.courses()):
             raise CliError(f"The course {name} already exists. To change it: accord course set")
-        _update_course(client, name, fields)
-    print(f"{name} created. To add students: accord course member add {name} --from CLASS.csv")
+        course = _update_course(client, name, fields)
+    print(f"{name} created, with times in {course['timezone']}.")
+    print(f"To add students: accord course member add {name} --from CLASS.csv")
 
 
 @app.command(name="set")
@@ -92,10 +93,11 @@ def set_course(
     print(f"{name} changed")
 
 
-def _update_course(client: Client, name: str, fields: Mapping[str, Any]) -> None:
-    client.update_course(name, **fields)
+def _update_course(client: Client, name: str, fields: Mapping[str, Any]) -> Mapping[str, Any]:
+    course = client.update_course(name, **fields)
     if "teachers" in fields:
         print_progress(f"New teachers must accept: accord course accept {name}")
+    return course
 
 
 def _find_course(client: Client, name: str) -> Mapping[str, Any]:
@@ -440,11 +442,10 @@ def _format_cell(header: list[str], row: list[str], index: int) -> str:
     # The table of one assignment has a single score, and no prefix in the names of its columns.
     is_single_score = header[index] == "score" and "max points" in cells
     prefix = "" if is_single_score else f"{header[index]} "
-    if (state := cells.get(f"{prefix}state")) in ("excused", "void"):
-        return f"{row[index]} {state}".lstrip()
-    if not row[index] or cells.get(f"{prefix}outdated submissions", "") in ("", "0"):
-        return row[index]
-    return f"{row[index]}/{cells[f'{prefix}max points']} outdated"
+    text = row[index]
+    if text and cells.get(f"{prefix}outdated submissions", "") not in ("", "0"):
+        text += f"/{cells[f'{prefix}max points']} outdated"
+    return f"{text} {cells.get(f'{prefix}state', '')}".strip()
 
 
 def _warn_about_outdated(board: Scoreboard) -> None:

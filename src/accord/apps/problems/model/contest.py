@@ -11,12 +11,14 @@ from __future__ import annotations
 
 import math
 import string
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
-from accord.apps.problems.model.course import Contest
+from accord.apps.problems.model.course import Contest, Course
 from accord.apps.problems.model.deadlines import Adjustments
+from accord.apps.problems.model.roster import Roster
 from accord.apps.problems.model.scores import (
     POINTS_DIGITS,
     UNCOUNTED_STATUSES,
@@ -52,6 +54,10 @@ class ContestCell(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The maximum of ``score``, in the version that judged the submission."""
     outdated_submissions: int = 0
     """How many of the submissions are outdated. 0 in the view that participants get."""
+    state: str = ""
+    """A ``Doubt``, or empty. Empty in the view that participants get."""
+    doubted_task: TaskId | None = None
+    """The submission that causes the ``Doubt``."""
 
 
 class ContestRow(msgspec.Struct, frozen=True, array_like=True):
@@ -66,6 +72,8 @@ class ContestRow(msgspec.Struct, frozen=True, array_like=True):
     """The penalty time in minutes. It is 0 in a ranking by points."""
     cells: tuple[ContestCell | None, ...]
     """The participant's result in each problem, or None where nothing was submitted."""
+    name: str = ""
+    """What the scoreboard shows instead of ``user``, which may be an email address."""
 
 
 class ContestBoard(msgspec.Struct, frozen=True, kw_only=True):
@@ -188,6 +196,21 @@ def rank_participants(
         ContestRow(rank_by_result.setdefault(result, place), user, 0 - result[0], result[1], cells)
         for place, (result, user, cells) in enumerate(sorted(results), 1)
     )
+
+
+def choose_public_names(course: Course, roster: Roster) -> dict[UserName, str]:
+    """Return a different name for each participant, none of which has an email address."""
+    names = {}
+    for user in course.students:
+        listed = user.removesuffix(f"@{course.owner}")  # another teacher's course had that name
+        name = roster.profile_of(user).name if "@" in listed else listed
+        names[user] = "" if "@" in name else name
+
+    counts = Counter(names.values())
+    return {
+        user: name if name and counts[name] == 1 else f"{name or 'Participant'} ({number})"
+        for number, (user, name) in enumerate(names.items(), 1)
+    }
 
 
 def problem_label(index: int) -> str:

@@ -74,8 +74,10 @@ class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     state: str = ""
     """``hidden`` if an autograder hides the score. ``ungraded`` if the submission that counts ended
     without a result, whatever the manual points. ``excused`` if the student is. ``void`` if all their
-    submissions are. Otherwise empty.
+    submissions are. Otherwise a ``Doubt``, or empty.
     """
+    doubted_task: TaskId | None = None
+    """The submission that causes the ``Doubt``."""
     attempts: int = 1
     """The number of attempts used. Rejudging does not increase it."""
     versions: Mapping[int, float] = {}

@@ -49,6 +49,7 @@ from accord.apps.problems.model.submissions import Submission
 from accord.apps.problems.model.target import Target, problem_target
 from accord.apps.problems.scoring.services import (
     count_outdated,
+    list_misjudged_scores,
     list_rejudged_scores,
     list_scores_above_maximum,
     list_ungraded_scores,
@@ -346,6 +347,7 @@ def _render_tab(reference: str, tab: str, error: str = "") -> str:
                 "changes": [(each, list_rejudged_scores(each)) for each in related],
                 "students": _list_students(target),
                 "ungraded": list_ungraded_scores(target),
+                "misjudged": list_misjudged_scores(target),
                 "rejudged": _count_rejudged(),
             }
         case "extensions":

@@ -5,11 +5,11 @@ Table rows are rendered here, because a template is many times slower for a larg
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 from flask import Blueprint, current_app, redirect, render_template, request, url_for
-from markupsafe import Markup
+from markupsafe import Markup, escape
 from werkzeug.wrappers import Response
 
 from accord.apps.problems.assignments.page_head import describe_head
@@ -29,6 +29,7 @@ from accord.apps.problems.model.contest import (
     problem_label,
 )
 from accord.apps.problems.model.course import Contest, Course
+from accord.apps.problems.model.doubts import Doubt
 from accord.apps.problems.model.scoreboard import Standing, Verdicts
 from accord.apps.problems.model.scores import VOID, Score, has_full_points
 from accord.apps.problems.model.target import Target
@@ -45,6 +46,12 @@ PARTICIPANT_CACHE_SECONDS = 3.0
 """How long a contest's scoreboard is cached. All participants of a contest poll the same
 scoreboard, so they share one rendering.
 """
+
+_DOUBT_LABELS: Mapping[str, str] = {
+    Doubt.CHECKER_FAILED: "checker failed",
+    Doubt.UNSUPPORTED: "unsupported",
+    Doubt.UNISOLATED: "not isolated",
+}
 
 blueprint = Blueprint("scores", __name__, url_prefix="/courses")
 
@@ -111,12 +118,20 @@ def _render_score_cell(tasks_url: str, target: Target, score: Score) -> str:
     else:
         text = _format_score(score.score, score.max_score, target)
         if score.state:
-            marks.append(score.state)
+            marks.append(_render_state(score))
     if score.task:
         text = f'<a class="text-nowrap" href="{tasks_url}{score.task}">{text}</a>'
     if marks:
         text = f"<small>{', '.join(marks)}</small> {text}"
     return f'<td class="text-end">{text}</td>'
+
+
+def _render_state(score: Score | ContestCell) -> str:
+    """Return a score's state, with a link to the submission that the teacher should review."""
+    if score.doubted_task is None:
+        return score.state
+    url = f"{request.script_root}/tasks/{score.doubted_task}"
+    return f'<a class="link-danger" href="{url}">{_DOUBT_LABELS[score.state]}</a>'
 
 
 def _format_score(points: float, max_points: float, target: Target) -> str:
@@ -134,12 +149,13 @@ def _render_contest(course: Course) -> str:
     user = current_caller().user
     key = f"{course.name} {hash(course)}"  # any change to the course invalidates the cache
     board, rows = _load_board(key) if teaches else _participant_cache()(key)
-    own_row = f'<tr data-user="{user}"'
+    position = next((number for number, row in enumerate(board.rows) if row.user == user), None)
+    own_row = f'<tr data-row="{position}"'
     return render_template(
         "contest.html",
         course=course,
         board=board,
-        rows=Markup(rows.replace(own_row, f'{own_row} class="table-active"')),  # noqa: S704  # only names and numbers
+        rows=Markup(rows.replace(own_row, f'{own_row} class="table-active"')),  # noqa: S704  # the names are escaped
         label=problem_label,
         teaches=teaches,
         can_unfreeze=caller_teaches_course(course),
@@ -172,7 +188,7 @@ def _load_board(key: str) -> tuple[ContestBoard, str]:
         renderers = [partial(_render_points_cell, target) for target in board.problems]
 
     return board, "".join(
-        f'<tr data-user="{row.user}"><td>{row.rank}</td><th scope="row">{row.user}</th>'
+        f'<tr data-row="{position}"><td>{row.rank}</td><th scope="row">{escape(row.name)}</th>'
         f"<td><b>{format_points(row.score)}</b></td>{f'<td>{row.penalty}</td>' if is_icpc else ''}"
         + "".join(
             [
@@ -181,7 +197,7 @@ def _load_board(key: str) -> tuple[ContestBoard, str]:
             ]
         )
         + "</tr>"
-        for row in board.rows
+        for position, row in enumerate(board.rows)
     )
 
 
@@ -219,4 +235,6 @@ def _render_cell(cell: ContestCell, style: str, text: str) -> str:
     note = f"{tries} {'try' if tries == 1 else 'tries'}"
     if cell.outdated_submissions:
         note += ", outdated"
+    if cell.state:
+        note += f", {_render_state(cell)}"
     return f'<td class="{style}">{text}<small>{note}</small></td>'

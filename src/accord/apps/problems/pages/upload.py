@@ -6,6 +6,7 @@ browser goes away.
 
 from __future__ import annotations
 
+import dataclasses
 import queue
 import shutil
 import tempfile
@@ -110,10 +111,15 @@ def upload() -> Response | tuple[str, int]:
             network="network" in request.form or None,
             allow_single_user="allow_single_user" in request.form or None,
         )
-        force = "force" in request.form
-
         push = partial(
-            _push, make_local_client(), services.settings, events.put, course, options, force
+            _push,
+            make_local_client(),
+            services.settings,
+            events.put,
+            course,
+            options,
+            force="force" in request.form,
+            accepts_unisolated="accepts_unisolated" in request.form,
         )
         # pop_all hands the request slot and the directory to the thread, which outlives this request.
         arguments = (push, [directory / name for name in files], events.put, stack.pop_all())
@@ -183,8 +189,10 @@ def _push(
     emit: Callable[[UploadEvent], None],
     course: str,
     options: AutograderOptions,
-    force: bool,  # noqa: FBT001  # bound by partial
     archive: Path,
+    *,
+    force: bool,
+    accepts_unisolated: bool,
 ) -> None:
     """Verify and store one package under the name of its file."""
 
@@ -197,6 +205,8 @@ def _push(
         client = bind_to_courses(client, archive.name, {"courses": [course]} if course else None)
         with archive.open("rb") as file:
             package = apply_options(read_in_sandbox(client, file, directory, settings), options)
+        if accepts_unisolated:
+            package = dataclasses.replace(package, accepts_unisolated=True)
         for note in package.notes:
             report(note)
         audience = _audience_with(client, archive.name, course) if course else None

@@ -42,7 +42,7 @@ from accord.apps.problems.scoring.schemas import (
 from accord.apps.problems.scoring.services import (
     build_csv,
     build_scoreboard,
-    fetch_contest_board,
+    fetch_ranking,
     fetch_verdicts,
     iter_course_submissions,
     list_scored_assignments,
@@ -88,7 +88,7 @@ def course_scores(path: CoursePath, query: ScoresParameters) -> Response:
             "text/csv; charset=utf-8",
         )
     if course.contest and not query.problem:
-        document = _contest_document(fetch_contest_board(course, query.section))
+        document = _contest_document(fetch_ranking(course, query.section))
     else:
         board = build_scoreboard(course, query.problem, query.section)
         document = _scores_document(
@@ -152,6 +152,7 @@ def _contest_document(board: ContestBoard) -> dict[str, Any]:
                     "score": cell.score,
                     "max_score": cell.max_score,
                     "outdated_submissions": cell.outdated_submissions,
+                    "state": cell.state,
                     "attempts": cell.attempts,
                     "pending": cell.pending,
                     "minute": cell.submitted and contest_minute(contest, cell.submitted),

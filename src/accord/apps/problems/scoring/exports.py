@@ -40,7 +40,10 @@ _DETAIL_COLUMNS = (
     *_VERSION_COLUMNS,
     "void submissions",
 )
-_CONTEST_SUFFIXES = ("", " attempts", " submitted", *(f" {column}" for column in _VERSION_COLUMNS))
+_CONTEST_SUFFIXES = (
+    "",
+    *(f" {column}" for column in ("attempts", "submitted", *_VERSION_COLUMNS, "state")),
+)
 _PROFILE_COLUMNS = ("student name", "student section")
 _SUBMISSION_COLUMNS = (
     "directory",
@@ -156,7 +159,8 @@ def _format_contest_cell(cell: ContestCell | None) -> Row:
     if cell is None:
         return [""] * len(_CONTEST_SUFFIXES)
     score = _format_number(cell.score)
-    return (score, cell.attempts, _format_time(cell.submitted), *_format_version_columns(cell))
+    submitted = _format_time(cell.submitted)
+    return (score, cell.attempts, submitted, *_format_version_columns(cell), cell.state)
 
 
 def _with_roster(roster: Roster, header: Row, rows: Mapping[UserName, Row]) -> str:

@@ -34,6 +34,7 @@ from accord.apps.problems.model.assignment import changed_fields
 from accord.apps.problems.model.contest import (
     ContestBoard,
     ContestCell,
+    choose_public_names,
     compute_cells,
     rank_participants,
 )
@@ -58,6 +59,7 @@ from accord.apps.problems.model.scores import (
     compute_scores,
     drop_voided,
     group_submissions,
+    has_full_points,
     map_to_submissions,
 )
 from accord.apps.problems.model.submissions import (
@@ -73,6 +75,7 @@ from accord.apps.problems.model.submissions import (
 )
 from accord.apps.problems.model.subtasks import GroupPoints, combine_subtasks
 from accord.apps.problems.model.target import Target
+from accord.apps.problems.scoring.doubts import DoubtFinder
 from accord.core.lifecycle.status import TaskSummary, result_of, summarize_for_staff, summary_of
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import TaskId, UserName, validate_name
@@ -104,6 +107,7 @@ class ScoreHandler(ScoreCalls):
         self._courses = courses
         self._store = context.store
         self._storage = context.storage
+        self._doubts = DoubtFinder(context.store)
         self._lock = threading.Lock()
         self._cache: LRUCache[Hashable, tuple[object, Any]] = LRUCache(_MAX_CACHE_ENTRIES)
         """Results for one target, each with the inputs that it was computed from."""
@@ -220,7 +224,30 @@ class ScoreHandler(ScoreCalls):
         scores = compute(attempts, versions=query.versions)
         if query.for_student:  # an autograder may have hidden the previous score
             return scores
+        scores = self._add_doubts(scores, drop_voided(attempts, adjustments), target)
         return add_previous_scores(scores, attempts, target.entry.version, compute)
+
+    def _add_doubts(
+        self, scores: Sequence[Score], attempts: Sequence[TaskScore], target: Target
+    ) -> list[Score]:
+        by_user = group_submissions(attempts, target.entry)
+        counted = []
+        rivals: list[TaskScore] = []
+        for score in scores:
+            submissions = () if score.state else by_user.get(score.user, ())
+            own = [submission for submission in submissions if submission.task == score.task]
+            counted += own
+            points = (score.score or 0.0) - (score.manual_points or 0.0)
+            if not has_full_points(points, score.max_score - target.rules.max_manual_points):
+                rivals += own if target.rules.scoring_submission == "last" else submissions
+
+        doubts = self._doubts.find(target, counted, rivals)
+        return [
+            replace(score, state=doubt[0], doubted_task=doubt[1])
+            if (doubt := doubts.get(score.user))
+            else score
+            for score in scores
+        ]
 
     def _read_max_points(self, target: Target, attempts: Iterable[TaskScore]) -> MaxPoints:
         tasks = {attempt.version: attempt.task for attempt in attempts}
@@ -375,11 +402,14 @@ class ScoreHandler(ScoreCalls):
             cells = self._cached((target.key, jury), target, compute)
             hidden = () if jury else self._list_users_with_hidden_scores(target, None)
             columns.append({user: cell for user, cell in cells.items() if user not in hidden})
+
+        names = {} if jury else choose_public_names(course, self._courses.roster(name))
+        rows = rank_participants(contest, course.students, columns)
         return ContestBoard(
             contest=contest,
             frozen=not jury and contest.freezes <= now,
             problems=tuple(targets),
-            rows=rank_participants(contest, course.students, columns),
+            rows=tuple(replace(row, name=names.get(row.user, row.user)) for row in rows),
         )
 
     def _compute_cells(
@@ -388,9 +418,26 @@ class ScoreHandler(ScoreCalls):
         attempts = self.read_attempts(target, None)
         combine = self._make_combiner(target)
         max_points = self._read_max_points(target, attempts)
-        return compute_cells(
+        cells = compute_cells(
             contest, target, attempts, max_points, adjustments, jury=jury, combine=combine
         )
+        if not jury:
+            return cells
+
+        by_user = group_submissions(drop_voided(attempts, adjustments), target.entry)
+        counted = []
+        rivals: list[TaskScore] = []
+        for user, cell in cells.items():
+            submissions = by_user.get(user, ())
+            counted += [submission for submission in submissions if submission.task == cell.task]
+            if not has_full_points(cell.score, cell.max_score):
+                rivals += submissions
+            elif contest.ranking == "icpc":  # the rejections have cost penalty time
+                rivals += [s for s in submissions if s.add_time <= (cell.submitted or 0)]
+
+        for user, (doubt, task) in self._doubts.find(target, counted, rivals).items():
+            cells[user] = replace(cells[user], state=doubt, doubted_task=task)
+        return cells
 
     # -- adjustments -------------------------------------------------------------------------
 

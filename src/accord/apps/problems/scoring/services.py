@@ -28,6 +28,7 @@ from accord.apps.problems.model.deadlines import (
     AdjustmentChange,
     Adjustments,
 )
+from accord.apps.problems.model.doubts import Doubt
 from accord.apps.problems.model.roster import Roster
 from accord.apps.problems.model.scoreboard import Scoreboard, Verdicts, standings
 from accord.apps.problems.model.scores import POINTS_DIGITS, Score, ScoresQuery
@@ -110,6 +111,12 @@ def list_ungraded_scores(target: Target) -> list[Score]:
     return [score for score in scores if score.state == UNGRADED]
 
 
+def list_misjudged_scores(target: Target) -> list[Score]:
+    """Return the scores with a submission that the tests could not judge. The caller must be staff."""
+    failures = (Doubt.CHECKER_FAILED, Doubt.UNSUPPORTED)
+    return [score for score in list_scores(target) if score.state in failures]
+
+
 def visible_adjustments(target: Target, *, is_staff: bool) -> Adjustments:
     """Return the adjustments in an assignment: all for its staff, and otherwise the caller's own."""
     if is_staff and target.course:
@@ -181,6 +188,17 @@ def fetch_contest_board(course: Course, section: str = "") -> ContestBoard:
     return msgspec.structs.replace(board, rows=tuple(r for r in board.rows if r.user in students))
 
 
+def fetch_ranking(course: Course, section: str) -> ContestBoard:
+    """Return a contest's scoreboard for export, in which ``user`` is the name that the caller may see."""
+    board = fetch_contest_board(course, section)
+    caller = current_caller().user
+    rows = (
+        row if row.user == caller else msgspec.structs.replace(row, user=UserName(row.name))
+        for row in board.rows
+    )
+    return msgspec.structs.replace(board, rows=tuple(rows))
+
+
 def fetch_verdicts(board: Scoreboard) -> Verdicts:
     """Return the per-case verdicts of the submissions in a scoreboard."""
     tasks = [score.task for row in board.rows for score in row.scores if score and score.task]
@@ -194,7 +212,7 @@ def build_csv(course: Course, problem: str, section: str) -> str:
     roster = visible_roster(course)
     is_staff = caller_grades_course(course)
     if course.contest and not problem:
-        ranking = fetch_contest_board(course, section)
+        ranking = fetch_ranking(course, section)
         return run_in_thread(partial(exports.contest_csv, ranking, roster))
     board = build_scoreboard(course, problem, section)
     if problem:

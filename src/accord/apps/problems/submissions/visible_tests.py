@@ -12,11 +12,11 @@ import threading
 from cachetools import LRUCache, cached
 from msgspec.structs import replace
 
+from accord.apps.problems.catalog.intake import shares_sandbox_with_tests
 from accord.apps.problems.catalog.services import open_case_pack
 from accord.apps.problems.model.problem import ProblemPack, ProblemVersion
-from accord.apps.problems.model.unit_tests import REPORT_FILE, has_unit_tests, is_source_file
 from accord.core.grading import function_tests
-from accord.core.grading.case_pack import PackReader, TestSet, encode_pack
+from accord.core.grading.case_pack import TestSet, encode_pack
 from accord.core.grading.groups import TestGroup
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import Digest, UserName
@@ -25,8 +25,6 @@ from accord.gateway.api.intake.uploads import new_pending_blobs
 from accord.gateway.http.auth import current_services
 from accord.gateway.http.fairness import yield_to_others
 
-_MAX_SEARCHED_BYTES = 16 << 10
-"""How much of the start of a source file is searched for the import of a test framework."""
 _stored_packs: LRUCache[Digest, tuple[Content, float]] = LRUCache(1000)
 """The packs that this process has stored, each with its full score, by the digest of the whole pack."""
 _lock = threading.Lock()
@@ -54,10 +52,10 @@ def _exposes_hidden_tests(whole: ProblemPack) -> bool:
     if whole.samples == whole.case_count:
         return False
     reader = open_case_pack(whole)
-    expected = reader.tests.expected
-    if expected is not None and expected.file == REPORT_FILE:
-        return True
-    return _exposes_tester_files(reader.tests, whole.samples) or _includes_unit_tests(reader)
+    tests = reader.tests
+    return _exposes_tester_files(tests, whole.samples) or shares_sandbox_with_tests(
+        tests, reader.chunks
+    )
 
 
 def _exposes_tester_files(tests: TestSet, sample_count: int) -> bool:
@@ -71,17 +69,6 @@ def _exposes_tester_files(tests: TestSet, sample_count: int) -> bool:
         return False
     return any(
         function_tests.find_unisolated_reason(tester, case) for case in tests.cases[:sample_count]
-    )
-
-
-def _includes_unit_tests(reader: PackReader) -> bool:
-    files = list(reader.tests.files.items())
-    for code in reader.tests.include.values():
-        files += code.files.items()
-    return any(
-        has_unit_tests(reader.read_range(content, 0, _MAX_SEARCHED_BYTES))
-        for name, content in files
-        if is_source_file(name)
     )
 
 

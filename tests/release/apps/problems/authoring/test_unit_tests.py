@@ -40,7 +40,7 @@ def test_next_year(): ...
 """,
 }
 TWICE_PACKAGE = {
-    "accord.yaml": "unit_tests: {visible: [two]}",
+    "accord.yaml": "unit_tests: {visible: [two], isolate: where_possible}",
     "submissions/accepted/Twice.java": "class Twice { static int of(int n) { return 2 * n; } }",
     "unit_tests/TwiceTest.java": """
 import org.junit.jupiter.api.*;
@@ -154,7 +154,7 @@ def test_a_crash_of_pytest_after_a_subtest_is_no_pass(server, student, tmp_path)
 
 
 SHAPES_PACKAGE = {
-    "accord.yaml": "unit_tests: {visible: [test_extend]}",
+    "accord.yaml": "unit_tests: {visible: [test_extend], isolate: where_possible}",
     "submissions/accepted/shapes.py": "from math import isclose\n"
     "class Shape:\n    def sides(self): return 4\ndef half(x): return x / 2\n",
     "unit_tests/test_shapes.py": """
@@ -208,7 +208,7 @@ def test_tests_that_need_the_students_process_are_named_and_give_no_other_away(
     outcomes = [(case.verdict == "ok", case.test_isolation["isolated"]) for case in task.cases]
     assert outcomes == [(False, False), (True, False), (False, True)]
     assert [word for word in ("SECRET", "inspect") if word in str(task.raw)] == []
-    required = push(server, tmp_path, {"accord.yaml": "unit_tests: {isolate: true}"})
+    required = push(server, tmp_path, {"accord.yaml": "title: Shapes"})
     assert (required.returncode > 0, b"cannot be isolated" in required.stderr) == (True, True)
 
 
@@ -289,11 +289,16 @@ def test_junit_tests_grade_a_submission_and_an_early_exit_fails(server, student,
     assert (task.score, task.cases[0].name) == (0, "TwiceTest::two()")
     assert task.cases[0].feedback.message == "expected: <4> but was: <5>"
 
+    unfinished = submit(student, "twice", "class Twice { int x = y; }", "java")
+    assert "int x = y" in unfinished.compile_stderr
+    assert unfinished.compile_stderr.endswith("declares differently: of\n")
+    assert "assertEquals" not in str(unfinished.raw)
+
 
 @pytest.mark.requires("pytest-3")
 def test_any_command_that_writes_junit_xml_grades_a_submission(server, student, tmp_path):
     files = {
-        "accord.yaml": 'unit_tests: {command: "pytest-3 -k \\"$2\\" --junitxml=report.xml"}',
+        "accord.yaml": 'unit_tests: {isolate: false, command: "pytest-3 -k \\"$2\\" --junitxml=report.xml"}',
         "submissions/accepted/stack.py": STACK,
         "unit_tests/test_stack.py": """from stack import Stack
 def test_empty(): assert len(Stack()) == 0

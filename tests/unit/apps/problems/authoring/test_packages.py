@@ -602,14 +602,14 @@ def test_each_input_validator_gets_its_own_arguments_or_a_warning(tmp_path):
     ("change", "is_isolated", "note"),
     [
         ({}, True, "run apart"),
-        ({"accord.yaml": "commands: {python: python3 -m pytest && echo ok}"}, False, "can read"),
-        ({"include/python/drive.py": "import subprocess"}, False, "can read"),
-        ({"checker.py": ""}, False, "can read"),
+        ({"accord.yaml": "commands: {python: python3 -m pytest && echo ok}"}, False, "cannot be"),
+        ({"include/python/drive.py": "import subprocess"}, False, "cannot be"),
+        ({"checker.py": ""}, False, "cannot be"),
         ({"accord.yaml": "unit_tests: {isolate: false}"}, False, ""),
         ({"include/python/test_a.py": "import main"}, False, ""),
     ],
 )
-def test_included_tests_are_isolated_or_get_a_warning(tmp_path, change, is_isolated, note):
+def test_included_tests_are_isolated_or_named_as_exposed(tmp_path, change, is_isolated, note):
     files = {
         "accord.yaml": "commands: {python: python3 drive.py}",
         "include/python/drive.py": "",
@@ -618,7 +618,8 @@ def test_included_tests_are_isolated_or_get_a_warning(tmp_path, change, is_isola
     package = read(tmp_path, CASE_FILES | files | change)
     assert ("interactor" in package.problem) == is_isolated
     assert bool(package.problem.get("include")) != is_isolated
-    assert note in package.notes[0] if note else not package.notes
+    said = "".join([*package.notes, package.exposed_tests])
+    assert note in said if note else not said
 
 
 def test_packages_know_every_built_in_language():

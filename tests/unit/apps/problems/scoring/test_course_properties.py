@@ -397,7 +397,7 @@ class CourseMachine(RuleBasedStateMachine):
         html = self.get("/courses/algo/scores").text
         table = self.read_csv()
         for student in STUDENTS:
-            cells = html.partition(f'<tr data-user="{student}"')[2].partition("</tr>")[0]
+            cells = html.partition(f'<th scope="row">{student}</th>')[2].partition("</tr>")[0]
             row = table[student]
             grade = self.model.grade(student)
             if self.ranking == "icpc":

@@ -180,7 +180,7 @@ def test_the_gradebook_shows_void_submissions(course: Course) -> None:
     assert read_gradebook() == ("0", "void", "1")
 
     grade(course, course.sam, 1)
-    assert read_gradebook()[1:] == ("", "1")
+    assert read_gradebook()[1:] == ("unisolated", "1")
 
 
 def test_the_same_image_under_another_name_outdates_nothing(course: Course) -> None:

@@ -2,7 +2,7 @@
 
 A *driver* among those files runs the tests and prints their results. Beside the submission, such tests
 can be read and faked. So a Python driver is moved, with its tests, into a separate sandbox. A driver in
-another language gets a warning.
+another language stays, if the teacher accepts that.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from typing import Any
 
 from accord.apps.problems.authoring.packages.model import ProblemPackage
 from accord.apps.problems.authoring.packages.unit_tests import find_modules
-from accord.apps.problems.model.unit_tests import has_unit_tests, is_source_file
+from accord.client.programs import is_source_file
+from accord.core.grading.unit_tests import has_unit_tests
 
 _RUNNER_FILE = "accord_run_driver.py"
 _PYTEST_PATTERN = re.compile(rb"\bpytest\b")
@@ -38,24 +39,19 @@ _FEEDBACK_NOTE = (
     "Students see the names and messages of the tests in sample. To show them those of the first hidden "
     "test that fails too, add show: differences to accord.yaml."
 )
-_EXPOSED_NOTE = (
-    "Tests in include/{language} run beside the submission, so students can read and fake them. "
-)
-_ADVICE_BY_LANGUAGE = {"python": "To prevent that, move them into a directory unit_tests."}
-_DEFAULT_ADVICE = "Read the submissions that get full marks."
 
 
 def isolate_included_tests(package: ProblemPackage) -> ProblemPackage:
-    """Return the package with its included Python tests isolated if possible, and with notes on them."""
-    notes = []
+    """Return the package with its included Python tests isolated, or else with ``exposed_tests``."""
+    exposed = ""
     for language, code in package.problem.get("include", {}).items():
         if not any(map(_is_test, code["files"].values())):
             continue
         if language == "python" and (isolated := _isolate(package, code)):
             return isolated
-        advice = _ADVICE_BY_LANGUAGE.get(language, _DEFAULT_ADVICE)
-        notes.append(_EXPOSED_NOTE.format(language=language) + advice)
-    return dataclasses.replace(package, notes=[*package.notes, *notes])
+        advice = " Move them into a directory unit_tests." if language == "python" else ""
+        exposed = f"The tests in include/{language} cannot be isolated.{advice}"
+    return dataclasses.replace(package, exposed_tests=exposed)
 
 
 def _is_test(file: Path) -> bool:

@@ -191,4 +191,8 @@ class ProblemPackage:
     """If given, ``problem`` has no test cases yet."""
     autograder: Autograder | None = None
     """If given, the autograder grades submissions, and ``problem`` has no test cases."""
+    exposed_tests: str = ""
+    """A sentence that says which tests must run in the submission's sandbox, if its files show that."""
+    accepts_unisolated: bool = False
+    """Whether the teacher accepts tests that a submission can read and fake."""
     uses_pytest: bool = False

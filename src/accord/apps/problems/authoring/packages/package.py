@@ -128,9 +128,12 @@ def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
     if "cpu" in limits:  # a limit in accord.yaml need not meet the package's safety margins
         timing = dataclasses.replace(timing, strict_multiplier=False, strict_margin=False)
     problem = {name: value for name, value in problem.items() if value}
-    package = dataclasses.replace(package, problem=problem, timing=timing)
-
     isolate = read_isolate(test_settings)
+    accepts_unisolated = "isolate" in test_settings and not isolate
+    package = dataclasses.replace(
+        package, problem=problem, timing=timing, accepts_unisolated=accepts_unisolated
+    )
+
     # isolate_included_tests expects these fields as a package reader builds them, with paths. If
     # accord.yaml sets them, they hold unvalidated API values instead.
     has_raw_fields = overrides.values.keys() & {"groups", "include", "files"}

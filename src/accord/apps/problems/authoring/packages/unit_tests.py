@@ -25,6 +25,7 @@ DIRECTORY_NAME = "unit_tests"
 """The directory that holds a package's unit tests, and the key of their settings in ``accord.yaml``."""
 _LANGUAGE_BY_FRAMEWORK = {"pytest": "python", "junit": "java"}
 _KEYS = ("framework", "command", "report", "visible", "points", "modules", "isolate")
+_WHERE_POSSIBLE = "where_possible"
 _OTHER_TEST_ENTRIES = (
     "problem.yaml",
     "problem.xml",
@@ -74,7 +75,7 @@ def read_unit_tests(root: Path) -> ProblemPackage:
     )
 
     if tests.isolate and framework != "pytest":
-        raise settings.error("isolate", "is possible only with pytest. Remove it")
+        raise settings.error("isolate", f"can be true only with pytest. Write {_WHERE_POSSIBLE}")
     if not _REPORT_PATTERN.fullmatch(tests.report):
         raise settings.error("report", "must be a relative path, in which * matches any name")
     if framework == "pytest" and "main.py" in files:
@@ -93,15 +94,17 @@ def read_unit_tests(root: Path) -> ProblemPackage:
         programs=examples,
         unit_tests=tests,
         uses_pytest=framework == "pytest",
+        exposed_tests="" if framework == "pytest" else "Only pytest's tests can be isolated.",
         notes=statement.notes,
     )
 
 
 def read_isolate(settings: PackageSettings) -> bool | None:
-    """Return the setting ``isolate``, or None if it is not given. Raises ValueError."""
-    if "isolate" not in settings:
-        return None
-    return settings.choice("isolate", ("True", "False"), "True") == "True"
+    """Return the setting ``isolate``, or None if each test is isolated where possible. Raises ValueError."""
+    value = settings.values.get("isolate", _WHERE_POSSIBLE)
+    if not (isinstance(value, bool) or value == _WHERE_POSSIBLE):
+        raise settings.error("isolate", f"must be true, false or {_WHERE_POSSIBLE}, not {value}")
+    return value if isinstance(value, bool) else None
 
 
 def _detect_language(reference: ExampleSubmission) -> str:

@@ -21,9 +21,9 @@ from accord.apps.problems.authoring.unit_tests.programs.check_report import (
     parse_report,
 )
 from accord.apps.problems.authoring.verification import Verifier
-from accord.apps.problems.model.unit_tests import REPORT_FILE
 from accord.client import Invalid
 from accord.core.grading.function_tests import HELPERS_PATH
+from accord.core.grading.unit_tests import REPORT_FILE
 from accord.core.model.scripts import mentions_arguments
 
 _PROGRAMS_DIR = Path(__file__).with_name("programs")
