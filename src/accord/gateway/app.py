@@ -46,7 +46,7 @@ from accord.gateway.http import auth, errors, middleware, parsing, status, urls
 from accord.gateway.http.deliveries import DeliveryReporter
 from accord.gateway.http.overview import fetch_overview
 from accord.gateway.http.parsing import Environ, StartResponse
-from accord.gateway.web import docs, site
+from accord.gateway.web import docs, repeated_forms, site
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.judicator import Judicator
 from accord.system.clock import map_with_timeout
@@ -121,6 +121,7 @@ def make_app(
     is also a route.
     """
     app = make_api(GatewayApp, judicator, settings, clock, ids, extensions)
+    repeated_forms.install(app)
     app.register_blueprint(site.blueprint)
     app.register_blueprint(docs.blueprint)
 

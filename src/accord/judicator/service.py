@@ -36,6 +36,7 @@ from accord.judicator.handlers.environments import (
     environment_bytes,
 )
 from accord.judicator.handlers.executors import ExecutorAdminHandler
+from accord.judicator.handlers.form_answers import FormAnswerHandler
 from accord.judicator.handlers.live_input import LiveInputHandler
 from accord.judicator.handlers.pools import PoolAssignmentHandler
 from accord.judicator.handlers.reports import ExecutorConnections, ReportHandler
@@ -283,6 +284,7 @@ class JudicatorService(JudicatorStub):
                 PoolAssignmentHandler(context, extensions.pools, self.leader.pool_jobs.kick),
                 StatisticsHandler(context),
                 accounts,
+                FormAnswerHandler(store),
                 ClusterHandler(
                     context,
                     self.leadership,

@@ -51,6 +51,7 @@ from accord.ports.store import Chunk
 
 ADMINISTRATORS = ""
 """Stands for all administrators among the names of users."""
+MAX_FORM_ANSWER_BYTES = 1 << 20
 
 
 class JudicatorStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -486,6 +487,19 @@ class HoldCalls(Protocol):
 
 
 @remote(KERNEL_SERVICE)
+class FormCalls(Protocol):
+    """The call by which gateways share their answers to the website's forms."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def swap_form_answer(self, user: str, form: str, expected: bytes, answer: bytes) -> bytes:
+        """Store ``answer`` for a user's form if it has the value ``expected``. Return its value afterwards.
+
+        ``form`` is a SHA-256 hash, and an empty value stands for none. Only a user's latest forms
+        are kept. Raises Invalid above ``MAX_FORM_ANSWER_BYTES``.
+        """
+
+
+@remote(KERNEL_SERVICE)
 class AccountCalls(Protocol):
     """Calls about users and their tokens."""
 
@@ -689,6 +703,7 @@ class Judicator(
     StorageCalls,
     EvictionCalls,
     HoldCalls,
+    FormCalls,
     AccountCalls,
     ExecutorAdminCalls,
     PoolAssignmentCalls,

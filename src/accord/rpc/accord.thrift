@@ -649,6 +649,9 @@ service Judicator {
   /** Note that a request which is retried without end has failed again. */
   void report_held_request(1: string user, 2: string cause) throws (1: Fault fault)
 
+  /** Stores the answer to a user's form if it has the expected one. Returns its answer afterwards. */
+  binary swap_form_answer(1: string user, 2: string form, 3: binary expected, 4: binary answer) throws (1: Fault fault)
+
   /** Waits up to `wait` seconds for the task to finish. */
   TaskView get(1: string task_id, 2: double wait) throws (1: Fault fault)
 

@@ -760,6 +760,11 @@ class Examples:
         self.client.revoke_token(token.id)
         assert self.client.authenticate(token.hash).token is None
 
+    def swap_form_answer(self) -> None:
+        form = f"3{next(_numbers):063x}"
+        assert self.client.swap_form_answer("ann", form, b"", b"\xff") == b"\xff"
+        assert self.client.swap_form_answer("ann", form, b"", b"later") == b"\xff"
+
     def start_login(self) -> None:
         token, login = self.make_token(), f"1{next(_numbers):063x}"
         assert self.client.start_login(token.hash, login)

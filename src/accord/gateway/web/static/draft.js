@@ -1,5 +1,6 @@
 // Keeps what was typed into a form in the browser, so that a reload does not lose it.
-const FIELDS = "textarea[name], select[name], input[name]:not([type=file], [type=hidden], [type=password])";
+// A "shown-" field has the value from which the user started, so it belongs to what they typed.
+const FIELDS = "textarea[name], select[name], input[name]:not([type=file], [type=hidden], [type=password]), [name^=shown-]";
 const { user } = document.body.dataset;
 const KEY = `accord draft ${user ?? ""} ${window.location.pathname}`;
 const UNSENT_KEY = "accord unsent form";
@@ -46,7 +47,7 @@ export function keepDraft(form) {
 
 // Forms with the same action differ in their hidden fields, such as the user whom they change.
 function identify(form) {
-  const hidden = [...form.querySelectorAll("input[type=hidden]")].map((field) => field.value);
+  const hidden = [...form.querySelectorAll("input[type=hidden]:not([name=form_key], [name^=shown-])")].map((field) => field.value);
   return JSON.stringify([user, form.getAttribute("action") ?? window.location.pathname, hidden]);
 }
 

@@ -171,6 +171,8 @@ async function run(event) {
     const target = event.submitter?.getAttribute("formaction") ?? form.action;
     const response = await fetch(target, { method: "POST", headers: { Accept: "text/html" }, body: new FormData(form) });
     const page = parsePage(await response.text());
+    // The page stays, so the next submit needs a new key. After a lost answer, it repeats this one.
+    if (response.ok && form.elements.form_key) form.elements.form_key.value = crypto.getRandomValues(new Uint32Array(4)).join("-");
     const result = page.querySelector("#result:has(#outcome)");
     const receipt = page.getElementById("receipt"); // the server writes it from the stored submission
     if (page.getElementById("login-ended")) showLoginEnded();

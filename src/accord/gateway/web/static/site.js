@@ -60,6 +60,8 @@ export function refresh(page, root = document) {
     const detailsIn = (element) => [element, ...element.querySelectorAll("details")];
     const freshDetails = detailsIn(fresh);
     detailsIn(part).forEach((details, index) => details.open && freshDetails[index]?.setAttribute("open", ""));
+    const formKey = part.querySelector("[name=form_key]"); // each rendering has a new one, which is no change
+    if (formKey) for (const field of fresh.querySelectorAll("[name=form_key]")) field.value = formKey.value;
     if (part.outerHTML === fresh.outerHTML) continue;
     const table = (element) => element.querySelector(".table-responsive") ?? element;
     const { scrollLeft, scrollTop } = table(part);
@@ -100,6 +102,13 @@ function closeDropdowns(event) {
   }
 }
 
+// The second click of a double click may land on the next page, whose form the server cannot know for a repetition.
+function ignoreSecondClick(event) {
+  const button = event.target.closest("button");
+  if (event.detail > 1 && button?.type === "submit" && button.form?.method === "post") event.preventDefault();
+}
+
+document.addEventListener("click", ignoreSecondClick);
 document.addEventListener("click", closeDropdowns);
 document.addEventListener("keyup", closeDropdowns);
 document.addEventListener("toggle", makeTablesFocusable, true);
