@@ -214,6 +214,7 @@ class JudicatorService(JudicatorStub):
         reference_readers = {**REFERENCE_READERS, **extensions.reference_readers}
         store.index_values(reference_readers)
         context.submissions.rules = extensions.submission_rules
+        context.submissions.lacks_language = schedulability.lacks_language
         context.storage.get_other_usage = lambda: sum(
             (
                 assimilator.storage_usage()

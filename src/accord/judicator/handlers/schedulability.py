@@ -17,12 +17,14 @@ from accord.core.lifecycle.status import Status
 from accord.core.model.dependencies import is_blocked, unfinished_dependencies
 from accord.core.model.ids import BatchId, TaskId
 from accord.core.model.task import Task
-from accord.core.scheduling.executor import Executor
+from accord.core.scheduling.executor import Executor, toolchain_for
 from accord.core.scheduling.matching import (
     Forecast,
     RequirementClass,
     accepts_work,
     awaited_class,
+    is_in_pool,
+    requirement_class,
     satisfies,
 )
 from accord.judicator.context import JudicatorContext
@@ -69,6 +71,15 @@ class Schedulability:
             accepts_work(executor) and satisfies(executor, needs, self._min_isolation)
             for executor in self._executors.all()
         )
+
+    def lacks_language(self, task: Task) -> bool:
+        """Return whether no known executor that may run a new task has its language, and no pool could."""
+        needs = requirement_class(task)
+        if not needs.language or task.spec.toolchain or self._has_executor_for(needs):
+            return False
+        executors = [e for e in self._list_known_executors() if is_in_pool(e, needs.pool)]
+        has_language = any(toolchain_for(e.info.languages, needs.language, "") for e in executors)
+        return bool(executors) and not has_language and needs not in self._forecast({needs})
 
     def explain_task(self, task: Task) -> str:
         """Return why the task or one that it waits for is unschedulable, or an empty string if none is."""

@@ -12,6 +12,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol
 
 from accord.core.lifecycle.batch import Batch
+from accord.core.model.errors import Invalid
 from accord.core.model.ids import UserName
 from accord.core.model.spec import ProblemRef
 from accord.core.model.task import Task
@@ -82,16 +83,33 @@ class SubmissionGate:
     def __init__(self, read_assignments: Callable[[], PoolAssignments]) -> None:
         self._read_assignments = read_assignments
         self.rules: SubmissionRules | None = None
+        self.lacks_language: Callable[[Task], bool] = lambda _: False
 
     def admit(self, tasks: Sequence[Task], actor: str = "") -> AbstractContextManager[None]:
-        """Return the context in which to store new tasks. Entering it raises Forbidden or NotFound."""
+        """Return the context in which to store new tasks. Entering it raises Forbidden or NotFound.
+
+        Raises Invalid for a submission in a language that is not installed.
+        """
         self._check_pool_access(tasks, actor)
         for task in tasks:
+            self._check_language(task)
             problem = task.spec.problem
             if self.rules and task.retry_of and problem and problem.is_test_run:
                 self.rules.check_test_run(task, problem.submitted_to, UserName(actor or task.user))
         submissions = [*filter(_is_submission, tasks)]
         return self.rules.admit(submissions, actor) if submissions and self.rules else nullcontext()
+
+    def _check_language(self, task: Task) -> None:
+        """Refuse what would wait for ever and hold an attempt. Other tasks may wait for an executor."""
+        problem = task.spec.problem
+        if problem is None or task.retry_of or task.user == problem.access.owner:
+            return
+        if self.lacks_language(task):
+            raise Invalid(
+                f"The language {task.spec.language} is not installed here, so nothing was submitted. "
+                "Use another language, or ask your teacher for this one.",
+                field="language",
+            )
 
     def _check_pool_access(self, tasks: Sequence[Task], actor: str) -> None:
         if self.rules is None:
