@@ -746,8 +746,8 @@ class Score(ApiModel):
     state: str = ""
     """``ungraded`` if the submission that counts has no result, whatever the manual points. ``hidden`` if
     an autograder hides the score. ``excused`` if the student is, and ``void`` if all their submissions are.
-    Staff also get ``checker_failed``, ``unsupported`` or ``unisolated`` for a score that they should
-    review. Otherwise empty.
+    ``cancelled`` if the submission that would count was. Staff also get ``checker_failed``, ``unsupported``
+    or ``unisolated`` for a score that they should review. Otherwise empty.
     """
     void_submissions: int = 0
     """How many of the user's submissions a teacher has voided."""

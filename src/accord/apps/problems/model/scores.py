@@ -74,7 +74,7 @@ class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     state: str = ""
     """``hidden`` if an autograder hides the score. ``ungraded`` if the submission that counts ended
     without a result, whatever the manual points. ``excused`` if the student is. ``void`` if all their
-    submissions are. Otherwise a ``Doubt``, or empty.
+    submissions are. ``cancelled`` if the submission that would count was. Otherwise a ``Doubt``, or empty.
     """
     doubted_task: TaskId | None = None
     """The submission that causes the ``Doubt``."""
@@ -222,6 +222,7 @@ def compute_scores(
     by_user = group_submissions(attempts, target.entry)
     by_version = _scores_by_version(attempts, target, max_points, adjustments) if versions else {}
     free = find_free_tasks(attempts, target)
+    cancelled = {attempt.task for attempt in attempts if attempt.status == Status.CANCELLED}
 
     scores = (
         score_submissions(
@@ -232,6 +233,7 @@ def compute_scores(
             adjustments.of(user),
             combine,
             free=free,
+            cancelled=cancelled,
         )
         for user in by_user.keys() | adjustments.items.keys()
     )
@@ -284,13 +286,14 @@ def score_submissions(
     combine: Combine | None,
     *,
     free: Collection[TaskId],
+    cancelled: Collection[TaskId] = (),
 ) -> Score | None:
     """Return a user's score from their submissions, oldest first. None if there is nothing to
     score.
 
     The best submission has the largest fraction of its own version's points, after its late penalty.
     ``combine`` adds up subtasks from several submissions, which may give a higher score. ``free`` holds
-    the tasks that use no attempt.
+    the tasks that use no attempt, and ``cancelled`` those that were cancelled, even if they use one.
     """
     if adjustment.excused:
         _, used = _select_eligible(submissions, target, adjustment, free)
@@ -350,8 +353,16 @@ def score_submissions(
         attempts=used,
         outdated_submissions=sum(is_outdated(s, target.entry) for s in submissions),
         void_submissions=len(adjustment.voided),
-        state=UNGRADED if _is_ungraded(counted) or counted.status == Status.FAILED else "",
+        state=_describe_missing_result(counted, cancelled),
     )
+
+
+def _describe_missing_result(counted: TaskScore, cancelled: Collection[TaskId]) -> str:
+    """Return the state of a score whose submission will get no result, or else an empty string."""
+    if counted.status == Status.CANCELLED or counted.task in cancelled:
+        return Status.CANCELLED.value
+    has_failed = counted.status in (Status.FAILED, _ABANDONED)
+    return UNGRADED if has_failed or _is_ungraded(counted) else ""
 
 
 def collect_judgings(
