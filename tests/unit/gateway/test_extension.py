@@ -86,7 +86,7 @@ def test_the_menu_has_one_section_per_job(auth_site):
         (Role.SUBMITTER, "/problems", "Problems", ""),
         (Role.ADMIN, "/upload-problem", "Problems", ""),
         (Role.TEACHER, "/upload-problem", "Problems", ""),
-        (Role.SUBMITTER, "/courses/scores", "Problems", ""),
+        (Role.SUBMITTER, "/scores", "Problems", ""),
         (Role.SUBMITTER, "/batches", "Batches", "Batches, Evaluations"),
         (Role.TEACHER, "/batches", "Tasks", ""),
         (Role.TEACHER, "/api/swagger", "Docs", ""),

@@ -20,7 +20,7 @@ from accord.core.model.user import Role
 from accord.gateway.extension import GatewayExtension, MenuItem
 from accord.gateway.http.auth import Caller
 
-_RELATED_PATHS = ("/upload-problem", "/courses")
+_RELATED_PATHS = ("/upload-problem", "/courses", "/scores")
 
 
 def _can_teach(caller: Caller) -> bool:

@@ -53,7 +53,7 @@ _DOUBT_LABELS: Mapping[str, str] = {
     Doubt.UNISOLATED: "not isolated",
 }
 
-blueprint = Blueprint("scores", __name__, url_prefix="/courses")
+blueprint = Blueprint("scores", __name__)
 
 
 @blueprint.get("/scores")
@@ -65,7 +65,7 @@ def index() -> str | Response:
     return render_template("courses.html", courses=courses, error=None, name="", scores=True)
 
 
-@blueprint.get("/<name>/scores")
+@blueprint.get("/courses/<name>/scores")
 def show(name: str) -> str:
     """Show users by problem, or by test case of one problem."""
     problem = request.args.get("problem", "")

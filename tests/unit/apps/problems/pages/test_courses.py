@@ -232,7 +232,7 @@ def test_scores_are_shown_to_teachers_and_to_each_student_their_own(course: Clas
     sam, _ = course.add("sam\r\nzoe")
     submit(course.site, sam)
     finish_with_points(course.site, 40, Verdict.WRONG_ANSWER)
-    assert course.site.get("/courses/scores", token=course.tina).headers["Location"] == (
+    assert course.site.get("/scores", token=course.tina).headers["Location"] == (
         "/courses/algo/scores"
     )
     assert "zoe" in course.page("/courses/algo/scores")
