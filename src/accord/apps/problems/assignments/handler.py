@@ -24,8 +24,13 @@ from accord.apps.problems.model.assignment import (
     check_assignment,
     copy_assignment,
 )
-from accord.apps.problems.model.course import Course, CourseChange, apply_course_change
-from accord.apps.problems.model.deadlines import NO_ADJUSTMENT, add_days
+from accord.apps.problems.model.course import (
+    Course,
+    CourseChange,
+    apply_course_change,
+    copy_contest,
+)
+from accord.apps.problems.model.deadlines import NO_ADJUSTMENT
 from accord.apps.problems.model.problem import (
     ProblemEntry,
     is_shared_with,
@@ -238,12 +243,7 @@ class AssignmentHandler(AssignmentCalls):
             timezone=zone,
             teachers=(source.owner, *source.teachers),
             assignments=tuple(copy_assignment(a, days, zone) for a in source.assignments),
-            contest=contest
-            and replace(
-                contest,
-                starts=add_days(contest.starts, days, zone),
-                ends=add_days(contest.ends, days, zone),
-            ),
+            contest=contest and copy_contest(contest, days, zone),
         )
 
         created = self._courses.create_course(

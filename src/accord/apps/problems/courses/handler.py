@@ -27,6 +27,7 @@ from accord.apps.problems.model.course import (
     accept_invitation,
     add_members,
     apply_course_change,
+    revise_contest,
 )
 from accord.apps.problems.model.deadlines import Adjustments
 from accord.apps.problems.model.roster import (
@@ -221,12 +222,17 @@ class CourseHandler(CourseCalls):
         def apply(course: Course) -> Course:
             if change.accepts_invitation:
                 course = accept_invitation(course, UserName(user))
-            if change.students is None:
-                return apply_course_change(course, change)
-            added = {*change.students} - {*course.members}
-            users = self.resolve_names(course.owner, added, "students")
-            students = tuple(users.get(student, student) for student in change.students)
-            return apply_course_change(course, msgspec.structs.replace(change, students=students))
+
+            resolved = change
+            if change.contest and course.contest:
+                contest = revise_contest(course.contest, change.contest, self._store.now())
+                resolved = msgspec.structs.replace(resolved, contest=contest)
+            if change.students is not None:
+                added = {*change.students} - {*course.members}
+                users = self.resolve_names(course.owner, added, "students")
+                students = tuple(users.get(student, student) for student in change.students)
+                resolved = msgspec.structs.replace(resolved, students=students)
+            return apply_course_change(course, resolved)
 
         course = self._update(name, UserName(user), apply)
         if change.students is not None:

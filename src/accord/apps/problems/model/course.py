@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 
 from accord.apps.problems.model.assignment import MAX_ASSIGNMENTS, Assignment
-from accord.apps.problems.model.deadlines import MAX_TIME_SECONDS, check_timezone
+from accord.apps.problems.model.deadlines import MAX_TIME_SECONDS, add_days, check_timezone
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName, validate_name
 from accord.core.model.serialization import check_constraints, constraint
@@ -32,11 +32,17 @@ class Contest(msgspec.Struct, frozen=True, kw_only=True):
     """Under the ICPC rules, the cost of each rejected submission to a problem that is solved later."""
     freeze_minutes: Annotated[int, constraint(minimum=0, maximum=1_000_000)] = 0
     """The participants' scoreboard hides the verdicts of these last minutes, until this is set to 0."""
+    frozen_since: float | None = None
+    """When the freeze began, in seconds since the epoch, if the contest was changed during it."""
+    lifted_freeze_minutes: int = 0
+    """The length of a freeze that took place and was lifted. A copy of the contest gets it again."""
 
     @property
     def freezes(self) -> float:
         """When the freeze begins, in seconds since the epoch. Infinity if there is none."""
-        return self.ends - self.freeze_minutes * 60 if self.freeze_minutes else math.inf
+        if not self.freeze_minutes:
+            return math.inf
+        return min(self.ends - self.freeze_minutes * 60, self.frozen_since or math.inf)
 
 
 class CourseChange(msgspec.Struct, frozen=True, kw_only=True):
@@ -201,6 +207,43 @@ def add_members(course: Course, members: Iterable[Member]) -> Course:
         course,
         students=tuple(user for user, role in roles.items() if role == "student"),
         assistants=tuple(user for user, role in roles.items() if role == "assistant"),
+    )
+
+
+def revise_contest(old: Contest, new: Contest, now: float) -> Contest:
+    """Return the new rules, with a freeze that has begun still in force unless they lift it.
+
+    Raises Invalid if they only shorten such a freeze, which would reveal a part of its verdicts.
+    """
+    is_frozen = old.freezes <= now
+    if not new.freeze_minutes:
+        lifted = old.freeze_minutes if is_frozen else old.lifted_freeze_minutes
+        return msgspec.structs.replace(new, frozen_since=None, lifted_freeze_minutes=lifted)
+
+    # A contest that starts in the future has no verdicts to hide.
+    stays_frozen = is_frozen and new.starts <= now
+    if stays_frozen and new.ends == old.ends and new.freeze_minutes < old.freeze_minutes:
+        raise Invalid(
+            "The freeze has begun, so it cannot be shortened. Set it to 0 to show all verdicts.",
+            field="contest.freeze_minutes",
+        )
+    frozen_since = max(old.freezes, new.starts) if stays_frozen else None
+    return msgspec.structs.replace(new, frozen_since=frozen_since, lifted_freeze_minutes=0)
+
+
+def copy_contest(contest: Contest, shift_days: int, zone: str) -> Contest:
+    """Return the contest as it was planned, with its times shifted by whole calendar days."""
+    starts = add_days(contest.starts, shift_days, zone)
+    ends = add_days(contest.ends, shift_days, zone)
+    # The contest may have been shortened since its freeze was lifted.
+    lifted = min(contest.lifted_freeze_minutes, int((ends - starts) // 60))
+    return msgspec.structs.replace(
+        contest,
+        starts=starts,
+        ends=ends,
+        freeze_minutes=contest.freeze_minutes or lifted,
+        frozen_since=None,
+        lifted_freeze_minutes=0,
     )
 
 

@@ -138,6 +138,30 @@ def test_only_teachers_see_through_the_freeze_until_they_lift_it(course: Course)
     assert sees_solution(course.sam) == {True}
 
 
+def test_a_freeze_survives_a_later_end_and_returns_in_a_copy(course: Course) -> None:
+    def is_hidden() -> bool:
+        board = course.site.get(f"{COURSES}/algo/scores", token=course.sam).json or {}
+        return bool(board["frozen"]) and board["items"][0]["score"] == 0
+
+    set_contest(course, -60, 10, freeze_minutes=30)
+    submit(course.site, course.zoe)
+    finish_with_points(course.site, 100)
+    for end in (55, 100):
+        set_contest(course, -60, end, freeze_minutes=30)
+        assert is_hidden()
+
+    shorter = {"freeze_minutes": "5"}
+    refused = course.site.post("/courses/algo/contest", data=shorter, token=course.tina)
+    assert (refused.status_code, is_hidden()) == (422, True)
+
+    course.site.post("/courses/algo/unfreeze", token=course.tina)
+    set_contest(course, -60, 110)
+    assert not is_hidden()
+    copy = {"name": "next", "shift_days": 364}
+    copied = course.site.post(f"{COURSES}/algo/copy", json=copy, token=course.tina).json or {}
+    assert copied["contest"]["freeze_minutes"] == 30
+
+
 def test_shared_statistics_reveal_no_verdict_of_a_submission(course: Course) -> None:
     submit(course.site, course.zoe)
     finish_with_points(course.site, 100)
