@@ -56,7 +56,10 @@ def build_roster(rows: Mapping[UserName, Mapping[str, str]]) -> Roster:
 
 
 def merge_rosters(old: Roster, new: Roster, members: Collection[UserName]) -> Roster:
-    """Return the rows and profiles of ``members``, with the values of ``new`` replacing those of ``old``."""
+    """Return the rows and profiles of ``members``, with the values of ``new`` replacing those of ``old``.
+
+    A name or section that was edited by hand stays, unless the class list itself has changed it.
+    """
     merged = build_roster(
         {
             user: _cells_of(old, user) | _cells_of(new, user)
@@ -67,13 +70,21 @@ def merge_rosters(old: Roster, new: Roster, members: Collection[UserName]) -> Ro
     profiles = {}
     for user in members:
         before = old.profile_of(user)
+        was_listed = _extract_profile(_cells_of(old, user))
         listed = new.profile_of(user)
         profile = new.profiles.get(user) or Profile(
-            listed.name or before.name, listed.section or before.section
+            _merge_field(before.name, was_listed.name, listed.name),
+            _merge_field(before.section, was_listed.section, listed.section),
         )
         if profile != Profile() or user in merged.rows:
             profiles[user] = profile
     return msgspec.structs.replace(merged, profiles=profiles)
+
+
+def _merge_field(current: str, was_listed: str, listed: str) -> str:
+    if not was_listed:
+        return current or listed
+    return current if listed in ("", was_listed) else listed
 
 
 def update_profile(profile: Profile, member: Member) -> Profile:
