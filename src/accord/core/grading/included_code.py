@@ -49,9 +49,13 @@ def include_code(spec: Spec, included: IncludedCode, source_name: str) -> Spec:
     step = spec.execute
     if step.command == preset.run:
         step = replace(step, command=_run_command(preset, included.main, entry))
-    compile_step = spec.compile and replace(
-        spec.compile, command=preset.compile_command(None if source.zip else files)
-    )
+
+    compile_step = spec.compile
+    if compile_step and preset.compile:
+        command = preset.compile_command(None if source.zip else files)
+        compile_step = replace(compile_step, command=command)
+    elif compile_step:  # a check of the submission's syntax, whose last argument is its file
+        compile_step = replace(compile_step, command=(*compile_step.command[:-1], entry))
     return replace(spec, source=replace(source, files=files), compile=compile_step, execute=step)
 
 

@@ -9,7 +9,7 @@ import hashlib
 import io
 import stat
 import zipfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 import msgspec
@@ -37,6 +37,7 @@ from accord.apps.problems.model.problem import (
 from accord.apps.problems.model.submissions import Submission, SubmissionPage, SubmissionQuery
 from accord.apps.problems.model.target import Target
 from accord.apps.problems.submissions.source import adapt_source, check_source_size
+from accord.apps.problems.submissions.syntax_check import add_syntax_check
 from accord.apps.problems.submissions.visible_tests import select_visible_tests
 from accord.core.model.errors import AlreadyDone, Forbidden, Invalid, NotFound
 from accord.core.model.ids import BatchId, ProblemName, UserName, parse_task_id
@@ -88,7 +89,7 @@ def add_submission(
         problem = _refer_for_student(target, version, user)
         uses_attempt = True
 
-    new_task = _upload_program(version, problem, document, user)
+    new_task = _upload_program(target, version, problem, document, user)
     if uses_attempt:
         program = hash_program(new_task.spec, version)
         search = problem_client().find_duplicate(target.key, user, program)
@@ -113,20 +114,20 @@ def add_test_run(reference: str, document: object, key: str | None = None) -> Ta
     version = get_version(target)
     problem = msgspec.structs.replace(_refer_as_caller(target, version), is_test_run=True)
     new_task = _upload_program(
-        select_visible_tests(version), problem, document, current_caller().user
+        target, select_visible_tests(version), problem, document, current_caller().user
     )
     new_task = msgspec.structs.replace(new_task, key=key, name=new_task.name or "Test run")
     return current_services().judicator.add([new_task])[0]
 
 
 def _upload_program(
-    version: ProblemVersion, problem: ProblemRef, document: object, user: UserName
+    target: Target, version: ProblemVersion, problem: ProblemRef, document: object, user: UserName
 ) -> NewTask:
     """Store the files of a submission, and return its task, which is yet to be added."""
     intake = TaskParser(
         current_services().settings, new_pending_blobs(user), user, admin=current_caller().admin
     )
-    new_task = _build_submission(intake, version, problem, document)
+    new_task = _build_submission(intake, target, version, problem, document)
     new_task = msgspec.structs.replace(new_task, courses=read_request_courses())
     intake.blobs.send([new_task])
     spec = new_task.spec
@@ -171,7 +172,7 @@ def submission_factory(reference: str) -> Factory:
     problem = _refer_as_caller(target, version)
     if version.case_pack.is_autograder:
         raise Invalid("This problem has an autograder. Submit one program at a time.")
-    return lambda intake: partial(_build_submission, intake, version, problem)
+    return lambda intake: partial(_build_submission, intake, target, version, problem)
 
 
 def _refer_as_caller(target: Target, version: ProblemVersion) -> ProblemRef:
@@ -198,7 +199,11 @@ def _refer_to(target: Target, version: ProblemVersion, reader: str = "") -> Prob
 
 
 def _build_submission(
-    intake: TaskParser, version: ProblemVersion, problem: ProblemRef, document: object
+    intake: TaskParser,
+    target: Target,
+    version: ProblemVersion,
+    problem: ProblemRef,
+    document: object,
 ) -> NewTask:
     if not isinstance(document, dict):
         raise Invalid('A submission is a JSON object, such as {"language": …, "source": …}.')
@@ -221,6 +226,8 @@ def _build_submission(
 
     problem = update_record(problem, variant=new_task.spec.requires.language_version)
     spec = apply_problem(new_task.spec, version, problem, source_name)
+    if not version.case_pack.is_autograder:
+        spec = add_syntax_check(spec, target, version)
     return msgspec.structs.replace(new_task, spec=spec)
 
 
@@ -284,6 +291,27 @@ def find_submission(task: Task) -> Submission | None:
     return next((item for item, _ in problem_client().search_submissions(query).items), None)
 
 
+def list_pinned_targets(targets: Sequence[Target]) -> list[Target]:
+    """Return the assignments that keep another version than the active one of their common problem."""
+    pinned = [target for target in targets if target.rules.version]
+    if not pinned:
+        return []
+    active = problem_client().get_any_problem(pinned[0].entry.name, 0).number
+    return [target for target in pinned if target.entry.version != active]
+
+
+def _explain_pins(targets: Sequence[Target]) -> str:
+    """Return sentences that name the pinned assignments and the way out, each after a space."""
+    pinned = list_pinned_targets(targets)
+    if not pinned:
+        return ""
+    kept = " ".join(f"{t.reference} keeps version {t.entry.version}." for t in pinned[:10])
+    return (
+        f" {kept} To give an assignment the active version, empty the field Version in its rules, or "
+        f"run: accord course assignment set {pinned[0].reference} --problem-version none"
+    )
+
+
 def start_rejudge(reference: str, user: str) -> BatchId:
     """Rejudge the submissions of ``user`` ("": all users) as the caller, and return the batch.
 
@@ -294,11 +322,13 @@ def start_rejudge(reference: str, user: str) -> BatchId:
     """
     target = get_owned_target(reference)
     version = target.entry.version
-    targets = [t for t in list_related_targets(target) if t.entry.version == version]
+    related = list_related_targets(target)
+    targets = [t for t in related if t.entry.version == version]
     if len({t.course for t in targets if t.course}) > 1:
         names = ", ".join(t.reference for t in targets[1:11])
         raise Invalid(
-            f"This would change grades in several courses. Rejudge one at a time: {names}"
+            f"This would change grades in several courses. Rejudge one at a time: {names}."
+            + _explain_pins(related)
         )
     keys = [t.key for t in targets]
 
@@ -309,11 +339,9 @@ def start_rejudge(reference: str, user: str) -> BatchId:
 
     progress = problem_client().rejudge(keys, user, "", "")
     if (batch := progress.batch) is None:
-        hint = (
-            " The assignment keeps that version: change it first." if target.rules.version else ""
-        )
         raise AlreadyDone(
-            f"Version {version} has judged everything that was submitted, or is doing so.{hint}"
+            f"Version {version} has judged everything that was submitted, or is doing so."
+            + _explain_pins(related)
         )
 
     expired = list(progress.expired)
