@@ -6,7 +6,7 @@ import datetime
 import math
 import re
 import zoneinfo
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from flask import request
@@ -14,6 +14,7 @@ from flask import request
 from accord.apps.problems.model.deadlines import MAX_TIME_SECONDS, to_local
 from accord.core.model.errors import Invalid
 from accord.gateway.http.parsing import parse_timestamp
+from accord.gateway.web.pages.forms import normalize_newlines
 
 TIME_FORMAT = (
     "ISO 8601 (in the course's time zone, unless it has its own), or seconds since the epoch."
@@ -39,6 +40,45 @@ def read_integer(field: str) -> int | None:
     if number is not None and not number.is_integer():
         raise Invalid(f"{field} must be a whole number.", field=field)
     return None if number is None else int(number)
+
+
+def read_text(field: str) -> str:
+    """Return a field of the posted form, without surrounding whitespace and with LF line endings."""
+    return _normalize(field, request.form.get(field, ""))
+
+
+def read_checkbox(field: str) -> bool:
+    """Return whether a checkbox of the posted form is ticked."""
+    return field in request.form
+
+
+def read_shown(field: str) -> str | None:
+    """Return the value that a field had when its form was rendered, or None if the form does not say."""
+    shown = request.form.get(f"shown-{field}")
+    return None if shown is None else _normalize(field, shown)
+
+
+def read_changes(**readers: Callable[[str], Any]) -> dict[str, Any]:
+    """Return the fields of the posted form that its user has changed, each read by its function.
+
+    The other fields must not be written, because somebody else may have changed them since the form was
+    rendered. The macros in ``problem_macros.html`` send each field's original value. Raises Invalid.
+    """
+    changes = {}
+    for field, read in readers.items():
+        shown = read_shown(field)
+        is_changed = field in request.form if shown is None else read_text(field) != shown
+        if is_changed:
+            changes[field] = read(field)
+    return changes
+
+
+def _normalize(field: str, text: str) -> str:
+    """Undo what browsers do to a value that nobody has edited."""
+    text = normalize_newlines(text).strip()
+    if field in _TIME_FIELDS:
+        return re.sub(r"(T\d\d:\d\d):00$", r"\1", text)
+    return text
 
 
 def parse_times(fields: Mapping[str, Any], zone: str) -> dict[str, Any]:

@@ -30,7 +30,13 @@ from accord.apps.problems.courses.services import (
     save_member,
     visible_courses,
 )
-from accord.apps.problems.forms import format_local, read_integer
+from accord.apps.problems.forms import (
+    format_local,
+    read_changes,
+    read_integer,
+    read_shown,
+    read_text,
+)
 from accord.apps.problems.model.assignment import CourseCopy
 from accord.apps.problems.model.class_lists import (
     ClassList,
@@ -117,12 +123,20 @@ def _apply(name: str, change: Callable[[], object], tab: str) -> Response | tupl
 @blueprint.post("/<name>")
 def change(name: str) -> Response | tuple[str, int]:
     """Update a course's title, time zone and teachers."""
-    changes = CourseChange(
-        title=request.form.get("title", ""),
-        timezone=request.form.get("timezone") or None,
-        teachers=tuple(map(UserName, request.form.get("teachers", "").split())),
-    )
-    return _apply(name, lambda: save_course(name, changes), "settings")
+    read_teachers = functools.partial(_read_teachers, get_editable_course(name))
+    changes = read_changes(title=read_text, timezone=read_text, teachers=read_teachers)
+    return _apply(name, lambda: save_course(name, CourseChange(**changes)), "settings")
+
+
+def _read_teachers(course: Course, field: str) -> tuple[UserName, ...]:
+    """Return the course's present teachers, with the additions and removals that the form's user made."""
+    current = course.teachers + course.invited
+    posted = [UserName(user) for user in read_text(field).split()]
+    shown = read_shown(field)
+    before = current if shown is None else shown.split()
+
+    kept = [user for user in current if user in posted or user not in before]
+    return (*kept, *(user for user in posted if user not in before))
 
 
 @blueprint.post("/<name>/assignments")
@@ -177,10 +191,15 @@ def change_contest(name: str) -> Response | tuple[str, int]:
         if "remove" in request.form:
             save_course(name, CourseChange(removes_contest=True))
             return
-        fields = {
-            **{field: request.form.get(field, "") for field in ("starts", "ends", "ranking")},
-            **{f: read_integer(f) or 0 for f in ("penalty_minutes", "freeze_minutes")},
+
+        readers: dict[str, Callable[[str], Any]] = {
+            **dict.fromkeys(("starts", "ends", "ranking"), read_text),
+            **dict.fromkeys(("penalty_minutes", "freeze_minutes"), lambda f: read_integer(f) or 0),
         }
+        if contest := get_editable_course(name).contest:
+            fields = msgspec.structs.asdict(contest) | read_changes(**readers)
+        else:
+            fields = {field: read(field) for field, read in readers.items()}
         save_course(name, CourseChange(), contest=fields)
 
     return _apply(name, save, "contest")
@@ -243,9 +262,8 @@ def change_member(name: str) -> Response | tuple[str, int]:
     user = UserName(form.get("user", ""))
     if "remove" in form:
         return _apply(name, lambda: remove_member(name, user), "members")
-    member = Member(
-        user=user, name=form.get("full_name"), section=form.get("section"), role=form.get("role")
-    )
+    changes = read_changes(full_name=read_text, section=read_text, role=read_text)
+    member = Member(user=user, name=changes.pop("full_name", None), **changes)
     return _apply(name, lambda: save_member(name, member), "members")
 
 
@@ -263,7 +281,8 @@ def _render_course(
         content = _describe_assignments(course)
     elif tab == "members":
         members = list_members(course)
-        edited = next((m for m in members if m.user == request.args.get("member")), None)
+        chosen = request.args.get("member") or request.form.get("user")
+        edited = next((member for member in members if member.user == chosen), None)
         content = {"members": members, "edited": edited, "added": added, "notes": notes}
 
     return render_template(
@@ -273,6 +292,7 @@ def _render_course(
         tabs=_TABS,
         pool=current_services().judicator.pool_assignments().courses.get(course.name),
         contest=course.contest,
+        now=current_services().clock.now(),
         zones=_list_zones(),
         local=functools.partial(format_local, zone=course.timezone),
         error=error and error.message,
@@ -283,7 +303,12 @@ def _render_course(
 
 def _describe_assignments(course: Course) -> dict[str, Any]:
     user = current_caller().user
-    problems = list_visible_problems(ProblemQuery(limit=1000)).items
+    page = list_visible_problems(ProblemQuery(limit=1000))
+    problems = list(page.items)
+    while page.next:
+        page = list_visible_problems(ProblemQuery(limit=1000, cursor=page.next))
+        problems += page.items
+
     assignments = visible_assignments(course)
     keys = tuple(target.key for target in assignments if target.is_active)
     scores = problem_client().scores(ScoresQuery(problems=keys)).items

@@ -37,7 +37,14 @@ from accord.apps.problems.courses.services import (
     list_members,
     visible_courses,
 )
-from accord.apps.problems.forms import format_local, read_integer, read_number
+from accord.apps.problems.forms import (
+    format_local,
+    read_changes,
+    read_checkbox,
+    read_integer,
+    read_number,
+    read_text,
+)
 from accord.apps.problems.model.contest import problem_label
 from accord.apps.problems.model.course import Course
 from accord.apps.problems.model.problem import (
@@ -60,6 +67,7 @@ from accord.apps.problems.submissions.services import (
     add_submission,
     add_test_run,
     find_submission,
+    list_pinned_targets,
     list_visible_submissions,
     start_rejudge,
 )
@@ -157,13 +165,15 @@ def _own_scores(names: Sequence[ProblemName]) -> Mapping[str, Score]:
 
 
 class RecentSubmissions(msgspec.Struct, frozen=True, kw_only=True):
-    """The latest submissions to a problem, newest first."""
+    """A page of the submissions to a problem, newest first."""
 
     items: Sequence[tuple[Submission, TaskSummary]]
     verdicts: Mapping[TaskId, Sequence[Verdict | None]]
     """Per-case verdicts, if the caller may see them."""
     live: bool
     """True while some submissions have no result yet."""
+    next: str | None
+    """The cursor of the page with older submissions."""
 
 
 def _reference(course: str | None, name: str) -> str:
@@ -266,23 +276,17 @@ def _count_rejudged() -> int | None:
 @blueprint.post(f"{_ASSIGNMENT_RULE}/rules")
 def change_rules(course: str, name: str) -> Response | tuple[str, int]:
     """Change an assignment's deadline, late policy, attempts and visibility."""
-    form = request.form
     get_editable_course(course)
 
     try:
-        fields = {
-            **{field: form.get(field, "") for field in ("title", "opens", "closes")},
-            **{
-                field: read_number(field) or 0.0
-                for field in ("late_days", "late_penalty", "max_manual_points")
-            },
-            **{field: read_integer(field) for field in ("max_attempts", "version")},
-            **{
-                field: field in form
-                for field in ("hidden", "count_compile_errors", "grades_published")
-            },
-            "scoring_submission": form.get("scoring_submission", "best"),
-        }
+        fields = read_changes(
+            **dict.fromkeys(("title", "opens", "closes", "scoring_submission"), read_text),
+            **dict.fromkeys(
+                ("late_days", "late_penalty", "max_manual_points"), lambda f: read_number(f) or 0.0
+            ),
+            **dict.fromkeys(("max_attempts", "version"), read_integer),
+            **dict.fromkeys(("hidden", "count_compile_errors", "grades_published"), read_checkbox),
+        )
         save_assignment(course, get_target(_reference(course, name)).name, fields)
     except AccordError as error:
         return _render_error(_reference(course, name), "rules", error)
@@ -294,13 +298,13 @@ def adjust(course: str, name: str) -> Response | tuple[str, int]:
     """Set the extension, extra attempts, manual points and comment of the student in the query."""
     reference = get_graded_assignment(_reference(course, name)).reference
     try:
-        fields = {
-            "extension": request.form.get("extension", ""),
-            "extra_attempts": read_integer("extra_attempts") or 0,
-            "excused": "excused" in request.form,
-            "points": read_number("points"),
-            "comment": forms.normalize_newlines(request.form.get("comment", "")).strip(),
-        }
+        fields = read_changes(
+            extension=read_text,
+            extra_attempts=lambda field: read_integer(field) or 0,
+            excused=read_checkbox,
+            points=read_number,
+            comment=read_text,
+        )
         save_adjustment(reference, request.args.get("user", ""), fields)
     except AccordError as error:
         return _render_error(reference, "extensions", error)
@@ -345,6 +349,7 @@ def _render_tab(reference: str, tab: str, error: str = "") -> str:
             content = _describe_submissions(target, student) | {
                 "outdated": count_outdated(related),
                 "changes": [(each, list_rejudged_scores(each)) for each in related],
+                "pinned": list_pinned_targets(related),
                 "students": _list_students(target),
                 "ungraded": list_ungraded_scores(target),
                 "misjudged": list_misjudged_scores(target),
@@ -415,7 +420,9 @@ def _explain_missing_test_run(version: ProblemVersion) -> str:
 
 
 def _recent_submissions(target: Target, user: str) -> RecentSubmissions:
-    items = list_visible_submissions(target, user or None, MAX_LISTED_SUBMISSIONS).items
+    cursor = request.args.get("cursor")
+    page = list_visible_submissions(target, user or None, MAX_LISTED_SUBMISSIONS, cursor)
+    items = page.items
     client = problem_client()
     read_verdicts = client.verdicts if caller_grades(target) else client.student_verdicts
     judged = [task.id for _, task in items if task.status.done]
@@ -424,6 +431,7 @@ def _recent_submissions(target: Target, user: str) -> RecentSubmissions:
         items=items,
         verdicts=read_verdicts(judged).items if judged else {},
         live=any(judging.status in OPEN_STATUSES for judging in judgings),
+        next=page.next,
     )
 
 

@@ -17,7 +17,7 @@ from werkzeug.wrappers import Response
 from accord.apps.problems.catalog.services import get_graded_assignment, open_case_pack
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.services import get_graded_course, list_members
-from accord.apps.problems.forms import read_number
+from accord.apps.problems.forms import read_changes, read_number, read_text
 from accord.apps.problems.model.problem import restore_source_name
 from accord.apps.problems.model.scores import ScoresQuery
 from accord.apps.problems.model.target import Target
@@ -40,7 +40,6 @@ from accord.gateway.api.tasks import get_task
 from accord.gateway.http.auth import current_services
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.http.fairness import run_in_thread
-from accord.gateway.web.pages.forms import normalize_newlines
 from accord.gateway.web.pages.task import HighlightedFile
 from accord.gateway.web.widgets import diff
 from accord.gateway.web.widgets.highlight import highlight_lines
@@ -85,10 +84,7 @@ def save(course: str, name: str) -> Response | tuple[str, int]:
     target = get_graded_assignment(f"{course}/{name}")
     user = request.args.get("user", "")
     try:
-        comment = normalize_newlines(request.form.get("comment", "")).strip()
-        save_adjustment(
-            target.reference, user, {"points": read_number("points"), "comment": comment}
-        )
+        save_adjustment(target.reference, user, _read_grade())
     except AccordError as error:
         return _render(target, error.message), STATUS_BY_CODE.get(error.code, 500)
     url = url_for(
@@ -103,16 +99,34 @@ def save(course: str, name: str) -> Response | tuple[str, int]:
 
 
 @blueprint.post("/void")
-def void(course: str, name: str) -> Response:
-    """Void the submission in the query, or let it count again."""
+def void(course: str, name: str) -> Response | tuple[str, int]:
+    """Void the submission in the query, or let it count again. Typed points and comments are stored too."""
     target = get_graded_assignment(f"{course}/{name}")
     user = UserName(request.args.get("user", ""))
     task = request.args.get("task", "")
     voided: set[str] = {*problem_client().all_adjustments(target.key).of(user).voided}
     voided = voided | {task} if "void" in request.form else voided - {task}
-    save_adjustment(target.reference, user, {"voided": tuple(voided)})
-    section = request.args.get("section")
-    return redirect(url_for(".show", course=course, name=name, user=user, section=section), 303)
+
+    try:
+        grade = _read_grade()
+        save_adjustment(target.reference, user, grade | {"voided": tuple(voided)})
+    except AccordError as error:
+        return _render(target, error.message), STATUS_BY_CODE.get(error.code, 500)
+
+    url = url_for(
+        ".show",
+        course=course,
+        name=name,
+        user=user,
+        section=request.args.get("section"),
+        cursor=request.args.get("cursor"),
+        saved=user if grade else None,
+    )
+    return redirect(url, 303)
+
+
+def _read_grade() -> dict[str, Any]:
+    return read_changes(points=read_number, comment=read_text)
 
 
 def _render(target: Target, error: str = "") -> str:
@@ -132,6 +146,7 @@ def _render(target: Target, error: str = "") -> str:
     score = scores[0] if scores else None
     task_id = request.args.get("task") or (score.task if score else None)
     saved = request.args.get("saved")
+    cursor = request.args.get("cursor")
 
     return render_template(
         "review.html",
@@ -145,7 +160,8 @@ def _render(target: Target, error: str = "") -> str:
         saved=saved if saved in users else None,
         outdated=count_outdated([target]),
         above_maximum=list_scores_above_maximum(target),
-        submissions=list_visible_submissions(target, user, _MAX_LISTED_SUBMISSIONS).items,
+        submissions=list_visible_submissions(target, user, _MAX_LISTED_SUBMISSIONS, cursor),
+        cursor=cursor,
         error=error,
         **(_describe_submission(target, user, task_id) if task_id else {}),
     )

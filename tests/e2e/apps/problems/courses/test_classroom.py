@@ -273,3 +273,41 @@ def test_text_survives_the_end_of_a_login(school: School, browser: Browser) -> N
     sign_in_again(teacher, token)
     teacher.get_by_role("button", name="Save").click()
     expect(teacher.get_by_text("Stored for kim")).to_contain_text("Mind the sign.")
+
+
+def test_adding_members_twice_shows_their_links(school: School, browser: Browser) -> None:
+    school.accord("course", "create", "twice")
+    teacher = sign_in(browser, f"{school.site}/sign-in#{school.teacher['ACCORD_TOKEN']}")
+    teacher.goto("/courses/twice?tab=members")
+    teacher.get_by_label("Add students").fill("lea")
+    teacher.get_by_role("button", name="Add", exact=True).dblclick()
+    tokens = teacher.get_by_label("New tokens")
+    expect(tokens).to_contain_text("/sign-in#")
+
+    first = tokens.inner_text()
+    teacher.reload()
+    assert tokens.inner_text() == first
+    teacher.context.close()
+
+
+def test_a_python_syntax_error_uses_no_attempt(school: School) -> None:
+    school.accord("course", "create", "syntax")
+    (row,) = csv.DictReader(io.StringIO(school.accord("course", "member", "add", "syntax", "max")))
+    school.put("once", {**PROBLEM, "audience": {"courses": ["syntax"]}})
+    school.accord("course", "assignment", "set", "syntax/once", "--max-attempts", "1")
+
+    def judge(**files: str) -> str:
+        document = {
+            "language": "python",
+            "source": {"files": {f"{name}.py": text for name, text in files.items()}},
+        }
+        headers = {"Authorization": f"Bearer {row['token']}"}
+        with httpx.Client(base_url=school.platform.url, headers=headers, timeout=120) as client:
+            task = client.post("/api/v1/problems/once/submissions", json=document).json()
+            while not task["done"]:
+                task = client.get(task["links"]["self"], params={"wait": 30}).json()
+        return str(task["verdict"])
+
+    assert judge(main="print(") == "compile_error"
+    assert judge(main="from helper import add", helper="def add(") == "compile_error"
+    assert judge(main=CORRECT_SOLUTION, unused="def add(", ast="raise SystemExit(1)") == "ok"

@@ -37,6 +37,7 @@ ASSIGNMENT = "/courses/algo/assignments/p"
 GROUPS = [SAMPLE, GROUP, GROUP, GROUP]
 VOLATILE_PATTERN = re.compile(
     r"[0-9A-Z]{26}"  # IDs
+    r'|"form_key" value="\w+"'  # random
     r'|"key": ?"\w+"'  # it is derived from the assignment's random ID
     r"|\d{4}-\d\d-\d\d[T ][\d:.]+"  # the threat model names the times of a run's start and end
     r'|"rate": ?[\w.]+|>It took [^<]*'  # these follow from those times

@@ -141,7 +141,8 @@ def test_the_warning_names_only_students_whose_counting_submission_is_ungraded(
     grade(course, course.sam, None)
     grade(course, course.zoe, None)
     grade(course, course.zoe, 3)
-    warning = read(course, LAB_PAGE, course.tina).partition('id="ungraded"')[2].partition("</p>")[0]
+    page = read(course, LAB_PAGE, course.tina)
+    warning = page.partition('id="ungraded"')[2].partition("</div>")[0]
     assert re.findall(r">(\w+)</a>", warning) == ["sam"]
 
 
