@@ -163,15 +163,36 @@ def read_person(claims: Mapping[str, Any], settings: OidcSettings) -> Person:
 
 
 def read_access(claims: Mapping[str, Any], settings: OidcSettings) -> Access | None:
-    """Return the highest permissions that the claimed groups give. None if they allow no sign-in."""
-    claimed = claims.get(settings.groups_claim)
-    groups = claimed if isinstance(claimed, list) else [claimed]
-    for names, access in (
+    """Return the highest permissions that the claimed groups give. None if they allow no sign-in.
+
+    Raises Forbidden if the groups matter, and the provider has withheld them.
+    """
+    roles = (
         (settings.admin_groups, identities.ADMIN),
         (settings.teacher_groups, identities.TEACHER),
         (settings.submitter_groups, identities.SUBMITTER),
         (settings.student_groups, identities.STUDENT),
-    ):
+    )
+    if any(names for names, _ in roles) and _is_withheld(claims, settings.groups_claim):
+        raise Forbidden(
+            "The provider did not list your groups, as Entra ID does for a member of over 200, so "
+            "your role is unknown. Your tokens still work. Ask an administrator to send only the "
+            'groups that are assigned to the application, or app roles with oidc.groups_claim = "roles".'
+        )
+
+    claimed = claims.get(settings.groups_claim)
+    groups = claimed if isinstance(claimed, list) else [claimed]
+    for names, access in roles:
         if any(name in groups for name in names):
             return access
     return None if settings.student_groups else identities.STUDENT
+
+
+def _is_withheld(claims: Mapping[str, Any], name: str) -> bool:
+    """Return whether the provider says that a claim exists, but has not sent its value."""
+    if claims.get(name) is not None:
+        return False
+    # OpenID Connect calls these distributed claims. Entra ID has a shorter form for groups.
+    elsewhere = claims.get("_claim_names")
+    is_distributed = isinstance(elsewhere, Mapping) and name in elsewhere
+    return is_distributed or (name == "groups" and claims.get("hasgroups") in (True, "true"))

@@ -211,6 +211,17 @@ def test_losing_a_group_revokes_its_logins_and_tokens(cluster, provider):
     assert not any(map(cluster.is_valid, secrets))
 
 
+def test_sign_in_with_withheld_groups_is_refused_and_revokes_nothing(cluster, provider):
+    teacher = signed_in(cluster, provider, groups=["faculty"])
+    secrets = login_of(teacher), create_token(teacher)
+
+    browser = cluster.browser()
+    response = provider.sign_in(browser, _claim_names={"groups": "src1"})
+    assert (response.status_code, login_of(browser)) == (403, "")
+    assert "did not list your groups" in response.text
+    assert all(map(cluster.is_valid, secrets))
+
+
 def test_expired_login_stays_expired_after_the_next_sign_in(cluster, provider):
     old = login_of(signed_in(cluster, provider))
     cluster.clock.ahead += LOGIN_TTL_SECONDS + 1
