@@ -2,6 +2,7 @@
 
 The library leaves pages and storage to its user. Those here follow Moodle: line item URLs have a query, the
 class list has pages and short role names, and a score needs a timestamp in a later second than the last.
+With ``canvas``, grades follow Canvas instead.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from lti1p3platform.service_connector import AssignmentsGradesService, NamesRole
 from werkzeug.serving import WSGIRequestHandler, make_server
 
 from accord.apps.sign_in.settings import PlatformSettings
+from tests.support.canvas import LINE_ITEMS_PATH, CanvasGradebook
 
 _MOODLE_SERVICES = "/mod/lti/services.php"
 ROLE = "http://purl.imsglobal.org/vocab/lis/v2/membership#"
@@ -169,6 +171,8 @@ class Lms(LTI1P3PlatformConfAbstract):
         self.non_editing_teachers: set[str] = set()
         """The instructors whom the class list calls learners."""
         self.has_moodle_urls = False
+        self.canvas: CanvasGradebook | None = None
+        self.token_audiences: list[Any] = []
         self.is_down = False
         self.shares_members = True
         self.score_requests = 0
@@ -196,6 +200,8 @@ class Lms(LTI1P3PlatformConfAbstract):
         return PlatformSettings(**fields | changes)
 
     def line_item_url(self, link: int) -> str:
+        if self.canvas:
+            return f"{self.url}{LINE_ITEMS_PATH}/{link}"
         return f"{self.url}/lineitems/{link}/lineitem?type_id=7"
 
     def grade(self, name: str, link: int = 1) -> float | None:
@@ -247,6 +253,15 @@ class Lms(LTI1P3PlatformConfAbstract):
         self.links[len(self.links) + 1] = item
         return f"Added {html.escape(item['title'])}"
 
+    def _issue_token(self) -> Any:
+        claims = jwt.decode(request.form["client_assertion"], options={"verify_signature": False})
+        self.token_audiences.append(claims["aud"])
+        return self.get_access_token(request.form)
+
+    def _serve_canvas(self, link: int, service: str = "") -> Any:
+        assert self.canvas
+        return self.canvas.serve(service, self.links[link]["lineItem"])
+
     def _grades(self) -> _Grades:
         return _Grades(_Request(request), self, f"{self.url}/lineitems")
 
@@ -290,7 +305,7 @@ class Lms(LTI1P3PlatformConfAbstract):
         routes: dict[str, Any] = {
             "/auth": self._authorize,
             "/keys": self.get_jwks,
-            "/token": lambda: self.get_access_token(request.form),
+            "/token": self._issue_token,
             "/return": self._accept_link,
             "/lineitems": lambda: self._grades().handle_get_lineitems().result["content"],
             "/lineitems/<int:link>/lineitem/scores": self._post_score,
@@ -299,6 +314,8 @@ class Lms(LTI1P3PlatformConfAbstract):
                 self._grades().handle_get_results(link).result["content"]
             ),
             f"{_MOODLE_SERVICES}/CourseSection/2/bindings/7/memberships": self._list_members,
+            f"{LINE_ITEMS_PATH}/<int:link>": self._serve_canvas,
+            f"{LINE_ITEMS_PATH}/<int:link>/<service>": self._serve_canvas,
             "/members": self._list_members,
             "/course/<name>": self._show_frame,
         }

@@ -89,6 +89,30 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """When the last attempt ended."""
     failures: int = 0
     error: str = ""
+    earlier_comment: str = ""
+    """The last comment that the LMS got from an earlier delivery."""
+    earlier_submitted: float | None = None
+    """The time of the last submission that the LMS took from an earlier delivery."""
+    is_submission_refused: bool = False
+    """True if Canvas took the score without its submission, because the student had no attempt left."""
+
+    @property
+    def lms_submitted(self) -> float | None:
+        """The time of the submission that the LMS has now, in seconds since the epoch."""
+        if self.is_sent and self.grade and self.grade.submitted and not self.is_submission_refused:
+            return self.grade.submitted
+        return self.earlier_submitted
+
+    def follow_with(self, grade: Grade | None, comment: str | None, timestamp: float) -> Delivery:
+        """Return the delivery that replaces this one, and remembers what the LMS already has."""
+        sent_comment = self.comment if self.is_sent else None
+        return Delivery(
+            grade=grade,
+            comment=comment,
+            timestamp=timestamp,
+            earlier_comment=sent_comment or self.earlier_comment,
+            earlier_submitted=self.lms_submitted,
+        )
 
 
 class Readback(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,6 +125,8 @@ class Readback(msgspec.Struct, frozen=True, kw_only=True):
     error: str = ""
     max_points: float | None = None
     """The column's maximum in the LMS, if it is known."""
+    late_after: float | None = None
+    """The LMS may lower the grade of a submission after this time, without showing that in ``results``."""
 
 
 class _Deliveries(msgspec.Struct, frozen=True):

@@ -87,6 +87,10 @@ class PassbackStatus(msgspec.Struct, frozen=True, kw_only=True):
     lms_max_points: float | None = None
     """The maximum of the LMS's column, to which the LMS scales the grades."""
     outdated_submissions: int = 0
+    late: int = 0
+    """How many grades are not confirmed, because Canvas's late policy may have lowered them."""
+    late_users: tuple[str, ...] = ()
+    """The first of the students with such a grade."""
 
 
 class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):

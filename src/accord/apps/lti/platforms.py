@@ -26,7 +26,8 @@ from pylti1p3.names_roles import NamesRolesProvisioningService
 from pylti1p3.registration import Registration
 from pylti1p3.service_connector import ServiceConnector
 
-from accord.apps.lti.connections import Connection, Delivery
+from accord.apps.lti import canvas
+from accord.apps.lti.connections import Connection, Delivery, Readback
 from accord.apps.lti.messages import (
     ASSIGNMENT_PARAMETER,
     RESOURCE_ID_PREFIX,
@@ -107,6 +108,7 @@ class Platforms:
         key = self._load_keys()[0]
         registration = Registration().set_issuer(platform.issuer).set_client_id(platform.client_id)
         registration.set_auth_token_url(platform.token_url)
+        registration.set_auth_audience(platform.token_audience or platform.token_url)
         return registration.set_tool_private_key(key.private).set_tool_public_key(key.public)
 
     def sign_deep_link(
@@ -224,8 +226,11 @@ class CourseServices:
             items = list(itertools.islice(service.get_lineitems(), _MAX_LINE_ITEMS))
             return msgspec.convert(items, list[LineItem])
 
-    def send_score(self, url: str, subject: str, delivery: Delivery) -> None:
-        """Set or clear a student's score in the line item at ``url``."""
+    def send_score(self, url: str, subject: str, delivery: Delivery) -> bool:
+        """Set or clear a student's score in the line item at ``url``.
+
+        Returns False if the LMS took the score, but refused to record its submission.
+        """
         score = Score().set_user_id(subject).set_timestamp(_format_time(delivery.timestamp))
         if (grade := delivery.grade) is None:
             score.set_activity_progress("Initialized").set_grading_progress("NotReady")
@@ -234,10 +239,16 @@ class CourseServices:
             score.set_score_given(max(0.0, grade.points)).set_score_maximum(grade.max_points)
             if grade.submitted:  # otherwise Canvas mistakes a rejudging for a late submission
                 score.set_submitted_at(_format_time(grade.submitted))
-        if delivery.comment:
-            score.set_comment(delivery.comment)
+
         with self._translate_errors():
-            self._open_column(url, [SCORE_SCOPE]).put_grade(score)
+            column = self._open_column(url, [SCORE_SCOPE])
+            if canvas.is_canvas(url):
+                return _put_canvas_score(column, score, delivery)
+
+            if delivery.comment:  # a score without it would delete it
+                score.set_comment(delivery.comment)
+            column.put_grade(score)
+        return True
 
     def is_graded_in_moodle(self, url: str, subject: str) -> bool:
         """Return whether Moodle takes grades for a member, by sending one that changes nothing.
@@ -263,19 +274,32 @@ class CourseServices:
             raise Invalid(
                 "The LMS does not let Accord read grades. Ask its administrator to allow that."
             )
+        if canvas.is_canvas(url):
+            url += f"{'&' if '?' in url else '?'}limit={canvas.MAX_PAGE_SIZE}"
         with self._translate_errors():
             results = itertools.islice(
                 self._open_column(url, [RESULT_SCOPE]).get_grades(), _MAX_RESULTS
             )
             return msgspec.convert(list(results), tuple[LmsResult, ...])
 
-    def read_maximum(self, url: str) -> float | None:
-        """Return the maximum of the line item at ``url``, or None if the LMS does not let Accord read it."""
+    def read_column(self, url: str, now: float) -> Readback:
+        """Return the grades of the line item at ``url``, and its settings if Accord may read those."""
+        results = self.list_results(url)
         column = self._open_column(url, self._connection.scopes)
         if not column.can_read_lineitem():
-            return None
+            # The due date is unknown, so any submission may be late.
+            late_after = 0.0 if canvas.is_canvas(url) else None
+            return Readback(time=now, results=results, late_after=late_after)
+
         with self._translate_errors():
-            return float(column.get_lineitem().get_score_maximum())
+            item = column.get_lineitem()
+            due = item.get_end_date_time() if canvas.is_canvas(url) else None
+            return Readback(
+                time=now,
+                results=results,
+                max_points=float(item.get_score_maximum()),
+                late_after=datetime.fromisoformat(due).timestamp() if due else None,
+            )
 
     def set_maximum(self, url: str, max_points: float) -> None:
         """Change the maximum of the line item at ``url``."""
@@ -303,6 +327,32 @@ class CourseServices:
             raise kind(_describe(error)) from error
         except (LtiException, OSError, ValueError, KeyError, TypeError) as error:
             raise Unavailable("The response of the LMS is not valid LTI.") from error
+
+
+def _put_canvas_score(column: AssignmentsGradesService, score: Score, delivery: Delivery) -> bool:
+    """Send a score with only the comment and the submission that Canvas lacks.
+
+    Returns False if it refuses that submission. Raises LtiServiceException.
+    """
+    if delivery.comment and delivery.comment != delivery.earlier_comment:
+        score.set_comment(delivery.comment)
+
+    def put(*, is_new: bool) -> None:
+        score.set_extra_claims({canvas.SUBMISSION_EXTENSION: {"new_submission": is_new}})
+        column.put_grade(score)
+
+    submitted = delivery.grade.submitted if delivery.grade else None
+    is_new = submitted not in (None, delivery.earlier_submitted)
+    try:
+        put(is_new=is_new)
+    except LtiServiceException as error:
+        if not is_new or error.response.status_code != HTTPStatus.UNPROCESSABLE_CONTENT:
+            raise
+        # Accord's rules decide which submission counts. If the cause was not the lack of an
+        # attempt, this request is refused too.
+        put(is_new=False)
+        return False
+    return True
 
 
 def _describe(error: LtiServiceException) -> str:

@@ -2,6 +2,7 @@
 
 An LMS may accept a grade and still show another: Moodle cuts it off at the column's maximum, and keeps a
 grade that a teacher has overridden. So a grade counts as confirmed only after it has been read back.
+Canvas hides the deductions of its late policy, so a grade to which that may apply is never confirmed.
 """
 
 from __future__ import annotations
@@ -71,9 +72,7 @@ class ReadBackGrades:
 
             try:
                 with self._platforms.connect(connection, self._tokens) as services:
-                    results = services.list_results(column.url)
-                    max_points = services.read_maximum(column.url)
-                readback = Readback(time=now, results=results, max_points=max_points)
+                    readback = services.read_column(column.url, now)
             except (Invalid, Unavailable) as error:
                 readback = Readback(
                     time=now, error=f"The grades could not be read. {error.message}"
@@ -91,6 +90,15 @@ def is_same_grade(grade: Grade | None, result: LmsResult) -> bool:
     )
 
 
+def _may_be_lowered(delivery: Delivery, late_after: float | None) -> bool:
+    """Return whether the LMS's late policy may have taken points from a grade."""
+    if late_after is None or delivery.grade is None or delivery.grade.points <= 0:
+        return False
+    # After a refusal the LMS has an earlier delivery's submission, or this one if a response was lost.
+    times = (delivery.lms_submitted, delivery.grade.submitted)
+    return any(time is not None and time > late_after for time in times)
+
+
 def describe_column(
     assignment: str,
     max_points: float | None,
@@ -106,6 +114,7 @@ def describe_column(
     confirmed = 0
     differences = []
     failures = []
+    late_users = []
 
     for subject, user in students.items():
         delivery = deliveries.get(subject)
@@ -128,6 +137,8 @@ def describe_column(
                     lms_max_points=result.result_maximum or 1.0,
                 )
             )
+        elif delivery and _may_be_lowered(delivery, readback.late_after):
+            late_users.append(user)
         elif delivery and delivery.is_sent:
             confirmed += 1
 
@@ -142,6 +153,8 @@ def describe_column(
         confirmed=confirmed,
         different=len(differences),
         differences=tuple(differences[:_MAX_DIFFERENCES_SHOWN]),
+        late=len(late_users),
+        late_users=tuple(late_users[:_MAX_DIFFERENCES_SHOWN]),
         read_time=readback.time if readback.results is not None else None,
         read_error=readback.error,
         max_points=max_points,

@@ -70,6 +70,8 @@ class PlatformSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The URL for access tokens."""
     keys_url: str
     """The URL of the platform's public key set."""
+    token_audience: str = ""
+    """The audience of requests for access tokens, if it is not ``token_url``. Brightspace names one."""
     trust_email: bool = False
     """Count the platform's email addresses as verified. Set it only if users cannot choose their
     address.

@@ -34,9 +34,9 @@ PROBLEM = {"title": "Product", "groups": [{"cases": [{"stdin": "6 7", "expected"
 class Campus:
     """Accord and an LMS. The teacher tess has the assignment algo/hw1."""
 
-    def __init__(self, tmp_path, lms: Lms, *, trust_email: bool = True) -> None:
+    def __init__(self, tmp_path, lms: Lms, **settings: Any) -> None:
         self.lms = lms
-        platform = lms.settings(trust_email=trust_email)
+        platform = lms.settings(**{"trust_email": True} | settings)
         self.cluster = Cluster(tmp_path, lti=LtiSettings(platforms=(platform,)))
         lms.tool_keys = self.cluster.browser().get("/lti/keys").json
         self.teacher = self.cluster.browser()
@@ -167,6 +167,11 @@ def test_launch_as_canvas_sends_it_gives_no_role_from_other_courses(campus):
         {f"{CLAIM}roles": roles, f"{CLAIM}context": context, "name": None}
     )
     assert browser.whoami() == ("sam@uni.example", "submitter")
+
+
+def test_request_for_an_access_token_names_the_platforms_audience(tmp_path, lms):
+    Campus(tmp_path, lms, token_audience="https://audience.example").link()
+    assert {*lms.token_audiences} == {"https://audience.example"}
 
 
 def test_both_sides_can_rotate_their_keys(campus, lms):
