@@ -346,7 +346,7 @@ def _put_canvas_score(column: AssignmentsGradesService, score: Score, delivery: 
     try:
         put(is_new=is_new)
     except LtiServiceException as error:
-        if not is_new or error.response.status_code != HTTPStatus.UNPROCESSABLE_CONTENT:
+        if not is_new or error.response.status_code != HTTPStatus.UNPROCESSABLE_ENTITY:
             raise
         # Accord's rules decide which submission counts. If the cause was not the lack of an
         # attempt, this request is refused too.
