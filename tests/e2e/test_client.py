@@ -244,3 +244,15 @@ def test_run_cancels_the_task_that_it_no_longer_waits_for(client: Client) -> Non
     with pytest.raises(TimeoutError):
         client.run(execute="sleep infinity", name="given up", timeout=0)
     assert client.wait(next(client.list(search="given up")).id, 20).status == "cancelled"
+
+
+@pytest.mark.parametrize(
+    ("program", "options"),
+    [
+        ({"main.py": "import os; os.system('ls data | wc -l; data/0')"}, {"language": "python"}),
+        ({}, {"execute": "ls data | wc -l; data/0"}),
+    ],
+)
+def test_many_files_arrive_as_few_do(client, program, options):
+    files = {f"data/{number}": b"\xff" for number in range(300)} | {"data/0": "#!/bin/sh\necho ran"}
+    assert client.run(files | program, **options).stdout == "300\nran\n"

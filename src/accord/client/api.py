@@ -49,7 +49,7 @@ from accord.client.transport import (
     paginate,
     wait_until_done,
 )
-from accord.client.uploads import offload_strings, shrink_to_fit, upload_all
+from accord.client.uploads import offload_strings, pack_source, shrink_to_fit, upload_all
 
 _MAX_EXACT_COUNT = 10_000
 _ENVIRONMENTS_PATH = "/api/v1/environments"
@@ -141,7 +141,9 @@ class Client(CourseMethods):
         With ``wait``, block until the task is done, for at most that many seconds (up to 60).
 
         ``source`` is the content of one file, or a mapping from path to content; ``archive`` is a zip file
-        instead. ``language`` selects preset commands. Without it, give ``execute`` and optionally
+        instead. Either can have 20,000 files.
+
+        ``language`` selects preset commands. Without it, give ``execute`` and optionally
         ``compile``: a string is a bash script, a list is a program and its arguments, and a mapping is
         a whole step, such as ``{"command": "make", "limits": {"wall": 300}}``. ``limits`` apply to
         the execute step. An ``env`` value of ``{"secret": value}`` is visible only to the program and is
@@ -165,7 +167,7 @@ class Client(CourseMethods):
             options["data"] = self.upload_if_large(data, temporary=True)
         if (stdin := options.get("stdin")) is not None:
             options["stdin"] = self.upload_if_large(stdin, temporary=True)
-        document = spec(source, **options)
+        document = pack_source(spec(source, **options))
         headers = {"Idempotency-Key": key or new_idempotency_key()}
         request = {
             "headers": headers,

@@ -7,15 +7,19 @@ import functools
 import hashlib
 import io
 import json
+import posixpath
+import zipfile
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
+from accord.client.json_values import encode_base64
 from accord.client.transport import MAX_REQUEST_BYTES, Transport
 
 # These are the gateway's limits.
 _MAX_LOOKUP_FILES = 1000
 _MAX_GROUP_FILES = 256
+_MAX_LOOSE_SOURCE_FILES = 256
 _MAX_GROUP_BYTES = 1 << 20
 _MAX_SMALL_FILE_BYTES = _MAX_GROUP_BYTES // 2
 
@@ -31,7 +35,10 @@ _MAX_INLINE_CASE_CHARS = 200
 """A test case's strings longer than this are uploaded as blobs. Uploading a shorter string would
 save nothing over its digest.
 """
-_CASE_CONTENT_FIELDS = ("stdin", "expected", "test")
+_CASE_CONTENT_FIELDS = ("stdin", "expected", "test", "files")
+_FILES_FIELDS = ("source", "read_only_files", "checker_files")
+_ROOT_MARKER_PATH = ".accord/root"
+"""Keeps a sandbox from mistaking an archive's only directory for a wrapper, which it would remove."""
 
 
 def upload_all(http: Transport, files: Sequence[bytes | Path], *, temporary: bool) -> list[str]:
@@ -74,8 +81,42 @@ def shrink_to_fit(http: Transport, document: dict[str, Any]) -> dict[str, Any]:
     has_case_list = isinstance(reduced.get("cases"), list)  # or else a blob reference
     if has_case_list and len(json.dumps(reduced)) > _MAX_INLINE_DOCUMENT_BYTES:
         reduced["cases"] = [_extract_case_strings(case, files) for case in reduced["cases"]]
+    if len(json.dumps(reduced)) > _MAX_INLINE_DOCUMENT_BYTES:
+        for name in _FILES_FIELDS:
+            if isinstance(reduced.get(name), Mapping):
+                reduced[name] = _extract_strings(reduced[name], _MAX_INLINE_CASE_CHARS, files)
+
     upload_all(http, files, temporary=True)
     return reduced
+
+
+def pack_source(document: dict[str, Any]) -> dict[str, Any]:
+    """Return a task with its source files in a zip file, if the server does not take that many singly."""
+    source = document.get("source")
+    if not isinstance(source, dict) or "zip" in source:
+        return document
+    if len(files := source.get("files", {})) <= _MAX_LOOSE_SOURCE_FILES:
+        return document
+
+    packed: dict[str, bytes] = {}
+    loose = {}
+    for path, content in files.items():
+        if isinstance(content, str):
+            packed[path] = content.encode()
+        elif isinstance(content, dict) and content.keys() == {"base64"}:
+            packed[path] = base64.b64decode(content["base64"])
+        else:  # an upload, whose bytes only the server has
+            loose[path] = content
+    if len({posixpath.normpath(path).partition("/")[0] for path in packed}) == 1:
+        packed[_ROOT_MARKER_PATH] = b""
+
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w") as archive:
+        for path, data in sorted(packed.items()):
+            # An entry without a date keeps the request the same, as its idempotency key requires.
+            # Without a mode, a script becomes executable, as it does when it is sent singly.
+            archive.writestr(zipfile.ZipInfo(path), data, zipfile.ZIP_DEFLATED, compresslevel=1)
+    return document | {"source": {"files": loose, "zip": encode_base64(buffer.getvalue())}}
 
 
 def offload_strings(http: Transport, value: Any, *, temporary: bool) -> Any:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import base64
+import io
+import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,8 +12,10 @@ import flask
 import pytest
 
 from accord.apps.problems.authoring.local_client import make_local_client
-from accord.client import Client
+from accord.client import Client, Invalid
+from accord.client.uploads import pack_source
 from accord.core.model.ids import Digest
+from accord.core.model.languages import strip_top_directory
 from tests.support.site import Site, open_site
 
 
@@ -56,3 +61,21 @@ def test_a_task_with_too_many_bytes_for_a_request_takes_few(server: Server) -> N
     cases = [{"stdin": str(number).ljust(10_000)} for number in range(300)]
     server.client.submit("", language="python", cases=cases)
     assert len(server.methods) < 10
+
+
+def test_small_files_may_exceed_a_request_together(server: Server) -> None:
+    files = {f"data/{number}": "x" * 30_000 for number in range(256)}
+    assert server.client.submit(files, execute="ls").id
+
+
+def test_files_that_cannot_be_packed_are_refused_with_advice(server: Server) -> None:
+    upload = server.client.upload(io.BytesIO(b"x"))
+    with pytest.raises(Invalid, match=r"at most 256\. Send more files as a zip"):
+        server.client.submit({str(number): upload for number in range(257)}, execute="ls")
+
+
+def test_packed_files_keep_their_only_directory() -> None:
+    files = {f"src/{number}.c": "" for number in range(257)}
+    packed = pack_source({"source": {"files": files}})["source"]["zip"]["base64"]
+    with zipfile.ZipFile(io.BytesIO(base64.b64decode(packed))) as archive:
+        assert not strip_top_directory(archive.namelist())

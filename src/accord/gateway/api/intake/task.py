@@ -103,6 +103,9 @@ _INTERACTOR_WAIT_SECONDS = 5.0
 wall time.
 """
 _DEFAULT_REDUNDANCY = Redundancy()
+_COUNT_ADVICE_BY_FIELD = {
+    "source.files": " Send more files as a zip file: source.zip, or archive= in Python."
+}
 _MAX_REPLICAS = 100
 
 replace = msgspec.structs.replace
@@ -891,7 +894,8 @@ def _check_item_count(value: Sized, constraints: Mapping[str, Any], path: str) -
     """Reject an oversized collection before spending time on its items."""
     max_items = constraints.get("maxItems", constraints.get("maxProperties"))
     if max_items is not None and len(value) > max_items:
-        raise Invalid(f"{path} takes at most {max_items}.", field=path)
+        advice = _COUNT_ADVICE_BY_FIELD.get(path.removeprefix("template."), "")
+        raise Invalid(f"{path} takes at most {max_items}.{advice}", field=path)
 
 
 def _union_walker(members: tuple[Any, ...]) -> _Walker | None:
