@@ -25,6 +25,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from accord.client.nesting import TooDeep, parse_nested
 from accord.client.text import BadText, read_text
 from accord.core.model import units
 from accord.core.model.errors import Invalid
@@ -995,12 +996,14 @@ def dump(settings: Settings, *, has_secrets: bool = True) -> str:
 def _read_file(path: Path) -> dict[str, Any]:
     try:
         text = read_text(path)
-        parsed = msgspec.json.decode(text) if path.suffix == ".json" else tomllib.loads(text)
+        parsed = parse_nested(
+            msgspec.json.decode if path.suffix == ".json" else tomllib.loads, text
+        )
     except OSError as error:
         raise config_error(f"Cannot read {path}: {error.strerror}.") from error
     except BadText as error:
         raise config_error(str(error)) from error
-    except (tomllib.TOMLDecodeError, msgspec.DecodeError) as error:
+    except (tomllib.TOMLDecodeError, msgspec.DecodeError, TooDeep) as error:
         raise config_error(f"{path} cannot be parsed: {error}.") from error
     if not isinstance(parsed, dict):
         raise config_error(f"{path} must hold a table.")
@@ -1105,10 +1108,10 @@ def parse_setting(type_: Any, text: str) -> Any:
     if get_args(type_)[0] is str:
         return [word.strip() for word in text.split(",") if word.strip()]
     try:
-        return msgspec.json.decode(text or "[]")
-    except msgspec.DecodeError as error:
+        return parse_nested(msgspec.json.decode, text or "[]")
+    except (msgspec.DecodeError, TooDeep) as error:
         raise config_error(
-            f"{text!r} is not valid JSON, which this setting needs here: {error}."
+            f"{text[:200]!r} is not valid JSON, which this setting needs here: {error}."
         ) from error
 
 

@@ -135,6 +135,12 @@ def report_error(error: Exception) -> int:
             _discard_stdout()
         return EXIT_FAILURE
 
+    if isinstance(error, MemoryError):
+        print_error(
+            "This command ran out of memory. Give it smaller files, or more memory (see ulimit -v)."
+        )
+        return EXIT_FAILURE
+
     print_error(
         f"Unexpected {type(error).__name__}: {str(error).rstrip('.')}. "
         f"The details are in {_save_traceback(error)}"

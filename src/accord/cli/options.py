@@ -12,6 +12,8 @@ from typer import Argument, BadParameter, Option
 
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.client.credentials import read_saved_url
+from accord.client.nesting import parse_nested
+from accord.client.text import read_text
 from accord.core.model import units
 from accord.core.model.limits import MIN_LIMITS
 
@@ -97,8 +99,8 @@ def parse_typed_object(option: str, text: str, types: Sequence[str]) -> dict[str
     if not text.lstrip().startswith("{") and not text.endswith(".json"):
         raise CliError(f"{option} does not allow {text!r}. {hint}", EXIT_USAGE)
     try:
-        parsed = json.loads(Path(text).read_bytes() if text.endswith(".json") else text)
-    except (ValueError, RecursionError) as error:
+        parsed = parse_nested(json.loads, read_text(Path(text)) if text.endswith(".json") else text)
+    except ValueError as error:
         raise CliError(f"{option} is not valid JSON: {error}. {hint}", EXIT_USAGE) from error
     if not isinstance(parsed, dict):
         raise CliError(f"{option} must be a JSON object. {hint}", EXIT_USAGE)

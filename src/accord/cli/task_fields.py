@@ -9,6 +9,7 @@ import msgspec
 
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import parse_duration, parse_size
+from accord.client.nesting import TooDeep, parse_nested
 
 _OBJECT_FIELDS = ("limits", "env", "requires", "redundancy", "retry", "expected", "interactor")
 SETTABLE_FIELDS = (
@@ -62,8 +63,8 @@ def _parse_value(path: str, text: str) -> Any:
     if path in _DURATIONS:
         return parse_duration(text)
     try:
-        return msgspec.json.decode(text)
-    except (msgspec.DecodeError, UnicodeError) as error:
+        return parse_nested(msgspec.json.decode, text)
+    except (msgspec.DecodeError, UnicodeError, TooDeep) as error:
         if text.lstrip().startswith(("{", "[")):
             raise CliError(f"--set {path} is not valid JSON: {error}.", EXIT_USAGE) from error
         return text

@@ -33,6 +33,7 @@ from accord.cli.options import (
 )
 from accord.cli.task_fields import SETTABLE_FIELDS, merge_fields, parse_assignment
 from accord.client import load_cases
+from accord.client.nesting import parse_nested
 from accord.client.programs import load_checker
 from accord.client.text import read_text
 from accord.config import field_docs
@@ -380,8 +381,8 @@ def _load_cases(path: Path, *, allow_missing_expected: bool) -> list[dict[str, A
             raise CliError(str(error), EXIT_USAGE) from error
     text = read_text(path)
     try:
-        parsed = json.loads(text)
-    except (ValueError, RecursionError) as error:
+        parsed = parse_nested(json.loads, text)
+    except ValueError as error:
         raise CliError(f"{path} is not valid JSON: {error}.", EXIT_USAGE) from error
     if not isinstance(parsed, list):
         raise CliError(f"{path} must hold a list of cases.", EXIT_USAGE)

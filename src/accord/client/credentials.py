@@ -7,6 +7,7 @@ import os
 from pathlib import Path
 
 from accord.client.errors import AccordClientError
+from accord.client.nesting import parse_nested
 
 
 def state_directory() -> Path:
@@ -38,7 +39,8 @@ def read_saved_tokens() -> dict[str, str]:
     """Return the tokens by server URL. Raises AccordClientError if the file is damaged."""
     path = saved_tokens_path()
     try:
-        return {url: str(token) for url, token in json.loads(path.read_bytes()).items()}
+        tokens = parse_nested(json.loads, path.read_bytes())
+        return {url: str(token) for url, token in tokens.items()}
     except OSError:  # a service may have no home directory, or another user's
         return {}
     except (ValueError, AttributeError) as error:

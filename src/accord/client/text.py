@@ -6,8 +6,8 @@ Nothing is guessed, because a wrong guess gives wrong names without an error. Li
 from __future__ import annotations
 
 import codecs
+import errno
 import io
-import math
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Protocol
@@ -19,6 +19,8 @@ _ENCODING_BY_MARK = {
     codecs.BOM_UTF16_BE: "UTF-16-BE",
 }
 _CHUNK_BYTES = 1 << 16
+MAX_TEXT_SIZE = 1 << 30
+"""The most characters in a line, and the most bytes in a file that is read as a whole."""
 
 
 class BadText(ValueError):
@@ -88,29 +90,42 @@ def decode_text(data: bytes, name: str) -> str:
 
 def read_text(path: Path) -> str:
     """Raises BadText or OSError."""
+    if path.stat().st_size > MAX_TEXT_SIZE:
+        raise OSError(errno.EFBIG, f"It has over {MAX_TEXT_SIZE:,} bytes. Split it.", str(path))
     return decode_text(path.read_bytes(), str(path))
 
 
-def read_lines(stream: _Stream, name: str, max_chars: float = math.inf) -> Iterator[str]:
+def read_lines(stream: _Stream, name: str, max_chars: int = MAX_TEXT_SIZE) -> Iterator[str]:
     """Yield a file's lines with their ends, as soon as they have arrived. Raises BadText or OSError."""
     decoder = TextDecoder(name)
     parts: list[str] = []
     size = 0
     number = 1
     is_last = False
-    while not is_last:
-        data = stream.read1(_CHUNK_BYTES)
-        is_last = not data
-        for part in io.StringIO(decoder.decode(data, is_last=is_last)):
-            parts.append(part)
-            if (size := size + len(part)) > max_chars:
-                raise BadText(name, number, f"it has over {max_chars:,} characters. Shorten it.")
+    try:
+        while not is_last:
+            data = stream.read1(_CHUNK_BYTES)
+            is_last = not data
+            for part in io.StringIO(decoder.decode(data, is_last=is_last)):
+                parts.append(part)
+                if (size := size + len(part)) > max_chars:
+                    raise BadText(
+                        name, number, f"it has over {max_chars:,} characters. Shorten it."
+                    )
 
-            if part.endswith("\n"):
-                line = "".join(parts)
-                parts.clear()
-                size = 0
-                number += 1
-                yield line
-    if parts:
-        yield "".join(parts)
+                if part.endswith("\n"):
+                    line = "".join(parts)
+                    parts.clear()
+                    size = 0
+                    number += 1
+                    yield line
+        if parts:
+            yield "".join(parts)
+    except MemoryError as error:
+        parts.clear()
+        raise BadText(
+            name,
+            number,
+            f"it does not fit into memory. A line can have {max_chars:,} characters if there is "
+            "enough. Shorten it.",
+        ) from error

@@ -233,6 +233,7 @@ def make_api[T: GatewayApp](
         settings.gateway.max_body_bytes,
         clock,
         {path for extension in extensions for path in extension.large_body_paths},
+        [pattern for extension in extensions for pattern in extension.upload_path_patterns],
     )
     return app
 

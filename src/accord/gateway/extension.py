@@ -68,6 +68,8 @@ class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     """
     large_body_paths: Sequence[str] = ()
     """Paths whose clients cannot upload blobs, so a JSON body may have ``gateway.max_body_bytes``."""
+    upload_path_patterns: Sequence[str] = ()
+    """Regular expressions for paths where a PUT has no size limit. Their views read it with ``open_body``."""
     schemas: Mapping[type[msgspec.Struct], Mapping[str, Any]] = {}
     """Request bodies that the app parses itself, each with an example for the OpenAPI document."""
     pages: Sequence[Blueprint] = ()

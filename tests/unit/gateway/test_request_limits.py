@@ -22,12 +22,14 @@ from accord.gateway.api.intake.contents import check_zip
 from accord.gateway.http.parsing import (
     MAX_DOCUMENT_BYTES,
     Request,
+    RequestMiddleware,
     has_long_body,
     is_body_streamed,
     parse_json,
 )
 from accord.gateway.web.widgets.diff import compare
 from tests.support.builders import make_result
+from tests.support.clock import FakeClock
 from tests.support.site import BASE_URL, Site, open_site
 
 TASK = {"execute": {"command": "true"}}
@@ -130,6 +132,7 @@ def test_bodies_buffered_in_memory_count_as_large(
 ) -> None:
     environ = EnvironBuilder(path, method="PUT" if "/blobs/" in path else "POST").get_environ()
     environ |= {"CONTENT_TYPE": kind, "CONTENT_LENGTH": str(size)}
+    RequestMiddleware(lambda *_: [], None, 64 << 20, FakeClock())(environ, print)
     request = Request(environ)
     assert (has_long_body(request) and not is_body_streamed(request)) is wanted
 

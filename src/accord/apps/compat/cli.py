@@ -13,6 +13,7 @@ from typing import Any
 from accord.cli.connection import connect
 from accord.cli.options import Token, Url
 from accord.client import AccordClientError, AsyncClient, Unauthenticated
+from accord.client.nesting import parse_nested
 
 _RETRIED_TOOLS = ("run_code", "judge", "wait", "read_file", "explain")
 """The tools whose calls are safe to send twice. A workspace's command, for example, would run twice."""
@@ -88,7 +89,7 @@ async def _read_lines() -> AsyncIterator[str]:
 def _parse_message(line: str) -> tuple[object, object, dict[str, Any]]:
     """Return a message's method, ID and parameters. The server explains a message that is invalid."""
     try:
-        message = json.loads(line)
+        message = parse_nested(json.loads, line)
         params = message.get("params")
     except (ValueError, AttributeError):
         return None, None, {}

@@ -23,6 +23,7 @@ from urllib.parse import parse_qsl, unquote
 from accord.apps.docker.config import LISTEN_BACKLOG
 from accord.apps.docker.errors import BadRequest, DaemonError, describe_own_failure
 from accord.apps.docker.workspace import MAX_INPUT_BYTES
+from accord.client.nesting import parse_nested
 from accord.core.model.failures import exponential_delay
 from accord.ports.clock import Clock
 
@@ -152,7 +153,7 @@ class Request(BaseHTTPRequestHandler):
     def read_json(self) -> dict[str, Any]:
         self.body.seek(0)
         try:
-            return dict(json.loads(self.body.read() or "{}") or {})
+            return dict(parse_nested(json.loads, self.body.read() or "{}") or {})
         except (ValueError, TypeError) as error:
             raise BadRequest(f"The body is not a JSON object: {error}") from error
 

@@ -10,6 +10,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
+from accord.client.nesting import MAX_DEPTH
 from accord.grader.errors import DataError
 
 _MAX_MEMORY_BYTES = 4 << 20
@@ -28,7 +29,7 @@ class Spool:
         try:
             pickle.dump(value, self._file)
         except RecursionError as error:
-            raise DataError("It is nested too deeply.") from error
+            raise DataError(f"It is nested too deeply. The limit is {MAX_DEPTH} levels.") from error
         return functools.partial(self._load, offset)
 
     def _load(self, offset: int) -> Any:

@@ -25,6 +25,7 @@ def _collect_metrics() -> list[MetricSample]:
 
 WORKSPACES = GatewayExtension(
     apis=[api.api, builds_api.api],
+    upload_path_patterns=[api.FILES_PATH_PATTERN],
     compat_apis=[control.blueprint],
     pages=[pages.blueprint],
     menu=[

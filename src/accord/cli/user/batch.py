@@ -66,6 +66,8 @@ from accord.system.clock import SystemClock
 
 _NDJSON_SUFFIXES = frozenset({".ndjson", ".jsonl"})
 _MAX_NAME_CHARS = 200
+_MAX_LINE_CHARS = 1 << 20
+"""The gateway takes no longer line of a task."""
 _BATCH_LEVEL_OPTIONS = frozenset(
     {"--name", "--label", "--after", "--on-finish", "--idempotency-key"}
 )
@@ -253,7 +255,9 @@ def _is_ndjson(file: str) -> bool:
 
 def _read_lines(file: str) -> Iterable[bytes]:
     if file == "-":
-        return _encode_filled(read_lines(cast("io.BufferedReader", sys.stdin.buffer), "stdin"))
+        return _encode_filled(
+            read_lines(cast("io.BufferedReader", sys.stdin.buffer), "stdin", _MAX_LINE_CHARS)
+        )
     Path(file).open("rb").close()  # fail before the batch is created
     return _FileLines(file)
 
@@ -266,7 +270,7 @@ class _FileLines:
 
     def __iter__(self) -> Iterator[bytes]:
         with Path(self._file).open("rb") as stream:
-            yield from _encode_filled(read_lines(stream, self._file))
+            yield from _encode_filled(read_lines(stream, self._file, _MAX_LINE_CHARS))
 
 
 def _encode_filled(lines: Iterable[str]) -> Iterator[bytes]:

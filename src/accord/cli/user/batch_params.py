@@ -16,6 +16,7 @@ from accord.cli.task_options import TaskFields, TaskOptions
 from accord.cli.user.run import detect_language, program_fields, read_file_or_stdin, with_files
 from accord.client import spec
 from accord.client.json_values import to_json_value
+from accord.client.nesting import parse_nested
 from accord.client.specs import path_in_sandbox
 from accord.client.text import read_text
 from accord.core.model.parameters import placeholder_names
@@ -141,8 +142,8 @@ def read_json_object(file: str) -> dict[str, Any]:
     """Read a JSON object from a file. Raises CliError if the file holds anything else."""
     text = read_text(Path(file))
     try:
-        parsed = json.loads(text)
-    except (ValueError, RecursionError) as error:
+        parsed = parse_nested(json.loads, text)
+    except ValueError as error:
         raise CliError(f"{file} is not valid JSON: {error}.") from error
     if not isinstance(parsed, dict):
         raise CliError(f"{file} must hold a JSON object, {{…}}.")

@@ -44,7 +44,7 @@ from accord.client import AccordClientError, Batch, Client, Task, new_idempotenc
 from accord.client.batch_watcher import BatchWatcher
 from accord.client.json_values import to_json_value
 from accord.client.model import STEP_FAILURE_STATUSES, UNFINISHED_STATUSES
-from accord.client.text import TextDecoder
+from accord.client.text import BadText, TextDecoder
 from accord.core.lifecycle.admission import normalize_path
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, strip_top_directory
@@ -70,6 +70,8 @@ _REPLACEMENT_CHARACTER = "\ufffd"
 _PLACEHOLDER_PATTERN = re.compile(r"\{[.#]?\}")
 _RECURSIVE_GLOB_HINT = "To search in subdirectories too, write: --output-files '**/*.png'."
 _MAX_ARGUMENT_CHARS_SHOWN = 60
+_MAX_LINE_CHARS = 1 << 20
+"""How much of one line is buffered. The server refuses an argument long before that."""
 
 
 class HaltPolicy(enum.StrEnum):
@@ -404,6 +406,12 @@ class ArgumentReader:
         text = self._decoder.decode(data, is_last=not data)
         *lines, self._partial_line = (self._partial_line + text).split("\n")
         self._buffered.extend(lines)
+        if len(self._partial_line) > _MAX_LINE_CHARS:
+            number = self.taken_count + len(self._buffered) + 1
+            raise BadText(
+                "stdin", number, "it is too long. A command with its arguments can have 32 KiB."
+            )
+
         if not data:
             self._at_eof = True
             self._buffered.extend([self._partial_line] if self._partial_line else [])

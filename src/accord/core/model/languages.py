@@ -15,6 +15,7 @@ from typing import Annotated
 
 import msgspec
 
+from accord.client.nesting import TooDeep, parse_nested
 from accord.core.model.errors import Invalid
 
 ANY_HOST = "any"
@@ -282,8 +283,8 @@ PRESETS: Mapping[str, Preset] = _load_built_in_presets()
 def parse_definition(text: str, origin: str) -> Preset:
     """Return the language that an administrator has defined. Raises Invalid with ``origin`` and the field."""
     try:
-        return convert_definition(tomllib.loads(text), origin)
-    except tomllib.TOMLDecodeError as error:
+        return convert_definition(parse_nested(tomllib.loads, text), origin)
+    except (tomllib.TOMLDecodeError, TooDeep) as error:
         raise Invalid(f"{origin} is not valid TOML: {error}. Correct it.") from error
 
 

@@ -30,6 +30,7 @@ from werkzeug.formparser import FormDataParser, MultiPartParser
 from werkzeug.http import parse_accept_header
 from werkzeug.wsgi import ClosingIterator, LimitedStream, get_content_length
 
+from accord.client.nesting import parse_nested
 from accord.core.model.errors import Invalid
 from accord.core.model.units import format_size
 from accord.gateway.http.fairness import run_in_thread, yield_to_others
@@ -43,8 +44,9 @@ _LARGE_BODY_KEY = "accord.large_body"
 """The WSGI environ key that is true if the path takes more than ``MAX_DOCUMENT_BYTES`` of JSON."""
 NDJSON_TYPE = "application/x-ndjson"
 """The media type of JSON lines. Such bodies are streamed, and have no size limit."""
-BLOBS_PATH = "/api/v1/blobs/"
-"""A PUT below this path is streamed, and has no size limit."""
+_UPLOAD_KEY = "accord.upload"
+"""The WSGI environ key that is true for a PUT of a file. Its body is streamed, and has no size limit."""
+_BLOBS_PATH_PATTERN = "/api/v1/blobs/.*"
 MAX_LINE_BYTES = 1 << 20
 """The size limit for one line of an NDJSON body."""
 _DRAIN_TIMEOUT_SECONDS = 10.0
@@ -112,13 +114,11 @@ def parse_json_blocking(body: bytes, max_values: int) -> object:
         )
     try:
         text = body.decode("utf-8")
-        value = _decoder.decode(text)
+        value = parse_nested(_decoder.decode, text)
         if _SURROGATE_ESCAPE_PATTERN.search(body):
             json.dumps(value, ensure_ascii=False).encode("utf-8")  # fails on a lone surrogate
     except UnicodeError as error:
         raise BadRequest("The JSON is not valid UTF-8. Encode it as UTF-8.") from error
-    except RecursionError as error:
-        raise BadRequest("The JSON is nested too deeply.") from error
     except ValueError as error:
         raise BadRequest(f"The JSON cannot be read: {error}. Correct it.") from error
     return value
@@ -373,8 +373,7 @@ def restore_query(environ: Environ) -> None:
 def _max_body_bytes(environ: Environ, configured_max: float) -> float:
     """Return the size limit for this request's body: infinity if the body is streamed."""
     media_type = environ.get("CONTENT_TYPE", "").partition(";")[0].strip().lower()
-    is_blob_path = environ.get("PATH_INFO", "").startswith(BLOBS_PATH)
-    if media_type == NDJSON_TYPE or (is_blob_path and environ.get("REQUEST_METHOD") == "PUT"):
+    if media_type == NDJSON_TYPE or environ.get(_UPLOAD_KEY):
         return math.inf
     return (
         configured_max
@@ -396,16 +395,24 @@ class RequestMiddleware:
         max_body_bytes: int,
         clock: Clock,
         large_body_paths: Container[str] = (),
+        upload_path_patterns: Iterable[str] = (),
     ) -> None:
         self._app = app
         self._large_body_paths = large_body_paths
+        self._upload_path_pattern = re.compile(
+            "|".join([_BLOBS_PATH_PATTERN, *upload_path_patterns])
+        )
         self._read_chunk = read_chunk
         self._max_body_bytes = max_body_bytes
         self._clock = clock
 
     def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
         restore_query(environ)
-        environ[_LARGE_BODY_KEY] = environ.get("PATH_INFO") in self._large_body_paths
+        path = environ.get("PATH_INFO", "")
+        environ[_LARGE_BODY_KEY] = path in self._large_body_paths
+        if environ.get("REQUEST_METHOD") == "PUT":
+            environ[_UPLOAD_KEY] = self._upload_path_pattern.fullmatch(path) is not None
+
         chunked = "chunked" in environ.get("HTTP_TRANSFER_ENCODING", "").lower()
         body = self._wrap_chunked_body(environ) if chunked else _wrap_sized_body(environ)
         response = self._app(

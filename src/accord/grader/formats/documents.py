@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
 from accord.client.extras import format_install_command
+from accord.client.nesting import parse_nested
 from accord.client.text import BadText, read_lines, read_text
 from accord.grader.errors import DataError, locate_errors
 from accord.grader.formats.encodings import convert, load_json
@@ -133,6 +134,9 @@ def _read_json(path: Path) -> Iterator[tuple[str, Any]]:
             yield from _parse_lines(read_lines(stream, str(path)), path)
         except BadText as error:
             raise DataError(str(error)) from error
+        except MemoryError as error:
+            advice = "Write one record on each line, or give the process more memory."
+            raise _error(str(path), f"it does not fit into memory. {advice}") from error
         except (gzip.BadGzipFile, EOFError, zlib.error) as error:
             raise _error(str(path), f"it cannot be decompressed: {error}.") from error
 
@@ -167,11 +171,11 @@ def _parse_lines(file: Iterator[str], path: Path) -> Iterator[tuple[str, Any]]:
 
 def _parse(text: str, path: Path, first_line: int) -> Any:
     try:
-        return load_json(text)
+        return parse_nested(load_json, text)
     except json.JSONDecodeError as error:
         place = f"{path}, line {first_line + error.lineno - 1}"
         raise _error(place, f"it is not JSON: {error.msg}: column {error.colno}.") from error
-    except (ValueError, RecursionError) as error:
+    except ValueError as error:
         raise _error(f"{path}, line {first_line}", f"it cannot be read: {error}.") from error
 
 

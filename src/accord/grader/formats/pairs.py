@@ -15,6 +15,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import replace
 
+from accord.client.nesting import MAX_DEPTH
 from accord.core.model.limits import MIB
 from accord.grader.errors import DataError
 from accord.grader.formats import comparisons, limits
@@ -344,7 +345,9 @@ def _build_call_tests(
     try:
         encoded = [marshal.dumps(call, _MARSHAL_VERSION) for call in calls]
     except ValueError as error:
-        raise DataError("Its calls must consist of Python's builtin types.") from error
+        raise DataError(
+            f"Its calls must consist of Python's builtin types, nested at most {MAX_DEPTH} levels deep."
+        ) from error
 
     order = sorted(
         range(len(calls)),

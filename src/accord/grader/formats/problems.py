@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from accord.client.nesting import MAX_DEPTH
 from accord.grader import python_source
 from accord.grader.errors import DataError
 from accord.grader.formats import contests
@@ -91,7 +92,7 @@ def read_problem(
         layout = find_layout(source)
         tests = layout.read(source)
     except RecursionError as error:
-        raise DataError("It is nested too deeply.") from error
+        raise DataError(f"It is nested too deeply. The limit is {MAX_DEPTH} levels.") from error
 
     if row.get("checker") and not tests.supports_checker:
         raise DataError(

@@ -55,4 +55,5 @@ def list_model_messages(reply: object) -> list[Message]:
 
 def _read_role(message: Message) -> str:
     role = message.get("role") or message.get("from") or message.get("type") or "assistant"
-    return str(role).lower()
+    # Only a container is not converted, because printing a deep one overflows the stack.
+    return "" if isinstance(role, Mapping | list | tuple) else str(role).lower()

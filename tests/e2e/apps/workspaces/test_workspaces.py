@@ -315,6 +315,18 @@ def test_a_workspace_with_a_full_disk_goes_on_and_has_room_for_its_tests(client,
     assert workspace.run("rm -f large && head -c 15M /dev/zero > new && cat reward") == "0\n"
 
 
+def test_a_file_may_be_larger_than_any_other_request(client, create):
+    workspace = create()
+    data = bytes(range(256)) * (5 << 12)
+    url = f"/api/v1/workspaces/{workspace.id}/files?path=large"
+    client._http.request("PUT", url, content=data, idempotent=True)
+    assert client._http.request("GET", url, idempotent=True).content == data
+
+    process = workspace.api.start(workspace.id, ["cat"], stdin=True)
+    with pytest.raises(AccordClientError, match=r"4 MiB.*several requests"):
+        workspace.api.write(process, data)
+
+
 def test_a_command_runs_if_linux_takes_it_and_otherwise_fails_alone(create):
     workspace = create()
     word = "x" * 65536

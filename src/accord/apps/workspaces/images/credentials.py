@@ -51,7 +51,7 @@ def read_logins(path: str) -> dict[str, Login]:
         config = msgspec.json.decode(read_text(Path(path).expanduser()), type=_Config)
     except OSError as error:
         raise _describe_bad_file(f"cannot be read ({error.strerror})") from error
-    except (msgspec.DecodeError, BadText) as error:
+    except (msgspec.DecodeError, BadText, RecursionError) as error:
         raise _describe_bad_file("is not in the format of Docker's config.json") from error
     entries = dict.fromkeys(config.cred_helpers, _Entry()) | config.auths
     return {_normalize_key(key): _read_login(entry) for key, entry in entries.items()}

@@ -6,10 +6,12 @@ import difflib
 import math
 import re
 from collections.abc import Collection, Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from accord.client.case_directories import list_directory
+from accord.client.nesting import parse_nested
 from accord.client.text import read_text
 
 if TYPE_CHECKING:
@@ -31,11 +33,11 @@ def load_yaml(path: Path, *, as_text: bool = False) -> dict[str, Any]:
         return {}
     text = read_text(path)
     try:
-        document = yaml.load(text, _make_loader(as_text=as_text))  # noqa: S506  # it is safe
+        document = parse_nested(partial(yaml.load, Loader=_make_loader(as_text=as_text)), text)
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
         raise ValueError(f"{path} is not valid YAML. Line {line}: {error.problem}.") from error
-    except (yaml.YAMLError, ValueError, RecursionError) as error:
+    except (yaml.YAMLError, ValueError) as error:
         raise ValueError(f"{path} is not valid YAML: {error}.") from error
     if _has_too_many_values(document):
         raise ValueError(f"{path} has more than {_MAX_YAML_VALUES} values. Remove its aliases.")

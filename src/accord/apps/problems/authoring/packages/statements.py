@@ -15,6 +15,7 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from accord.apps.problems.authoring.packages.latex import LatexConverter
+from accord.client.nesting import parse_nested
 from accord.client.text import read_text
 
 _STATEMENT_PATTERNS = (
@@ -233,7 +234,7 @@ def _join_polygon(path: Path) -> str:
     """Return the LaTeX of a Polygon statement, from its JSON file or from one of its section files."""
     if path.suffix == ".json":
         try:
-            sections = dict(json.loads(read_text(path)))
+            sections = dict(parse_nested(json.loads, read_text(path)))
         except (ValueError, TypeError) as error:
             raise ValueError(f"{path} is not a JSON object. Export the package again.") from error
     else:
