@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from accord.client.case_directories import list_directory
-from accord.client.nesting import parse_nested
+from accord.client.nesting import TooDeep, parse_nested
 from accord.client.text import read_text
 
 if TYPE_CHECKING:
@@ -37,6 +37,8 @@ def load_yaml(path: Path, *, as_text: bool = False) -> dict[str, Any]:
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
         raise ValueError(f"{path} is not valid YAML. Line {line}: {error.problem}.") from error
+    except TooDeep as error:  # an alias can also make a value contain itself
+        raise ValueError(f"{path}: {error}. Remove its aliases, or nest it less.") from error
     except (yaml.YAMLError, ValueError) as error:
         raise ValueError(f"{path} is not valid YAML: {error}.") from error
     if _has_too_many_values(document):
