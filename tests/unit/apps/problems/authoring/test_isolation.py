@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
@@ -21,7 +22,7 @@ JUNIT = {"submissions/accepted/A.java": "", "unit_tests/ATest.java": "", "unit_t
 def decide(*, accepts: bool, has_solution: bool = True):
     cases = [{"name": "plain"}, {"name": "patching"}]
     problem = {"interactor": {"protocol": "python"}, "groups": [{"cases": cases}]}
-    run = SimpleNamespace(cases=[("", SimpleNamespace(test_isolation=i)) for i in ISOLATIONS])
+    run: Any = SimpleNamespace(cases=[("", SimpleNamespace(test_isolation=i)) for i in ISOLATIONS])
     decide_isolation(
         problem, lambda _: {"a": run} if has_solution else {}, accepts_unisolated=accepts
     )

@@ -32,7 +32,7 @@ def course(auth_site: Site) -> Course:
 
 
 def read(course: Course, path: str, token: str = "") -> str:
-    return course.site.get(path, token=token or course.tina).data.decode("utf-8-sig")
+    return str(course.site.get(path, token=token or course.tina).data, "utf-8-sig")
 
 
 def read_grade(course: Course, token: str = "") -> tuple[str, str]:

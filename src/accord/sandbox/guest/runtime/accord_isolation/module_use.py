@@ -112,7 +112,7 @@ def _find_owner_of_namespace(node: Any) -> Any:
 
 def _resolve(node: Any, origins: dict[str, str]) -> str:
     """Return the dotted name of something imported, or an empty string for any other expression."""
-    attributes = []
+    attributes: list[str] = []
     while isinstance(node, _ast.Attribute) and len(attributes) < _MAX_NAME_PARTS:
         attributes.append(node.attr)
         node = node.value
