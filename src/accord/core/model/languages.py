@@ -15,7 +15,6 @@ from typing import Annotated
 
 import msgspec
 
-from accord.client.nesting import TooDeep, parse_nested
 from accord.core.model.errors import Invalid
 
 ANY_HOST = "any"
@@ -283,8 +282,10 @@ PRESETS: Mapping[str, Preset] = _load_built_in_presets()
 def parse_definition(text: str, origin: str) -> Preset:
     """Return the language that an administrator has defined. Raises Invalid with ``origin`` and the field."""
     try:
-        return convert_definition(parse_nested(tomllib.loads, text), origin)
-    except (tomllib.TOMLDecodeError, TooDeep) as error:
+        return convert_definition(tomllib.loads(text), origin)
+    except RecursionError as error:
+        raise Invalid(f"{origin} is nested too deeply. Correct it.") from error
+    except tomllib.TOMLDecodeError as error:
         raise Invalid(f"{origin} is not valid TOML: {error}. Correct it.") from error
 
 
