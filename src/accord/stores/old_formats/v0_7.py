@@ -1,4 +1,4 @@
-"""Up to version 0.7, a course kept the tokens and sign-in links of a class list that had them."""
+"""Up to version 0.7, a course kept the passwords, tokens and sign-in links of a class list that had them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ def remove_tokens(roster: Document) -> None:
     secret_indexes = {
         index
         for index, name in enumerate(roster.get("columns", ()))
-        if name.strip().lower() == "token"
+        if name.strip().lower() in ("token", "password")
     }
     secret_indexes |= {
         index for row in rows.values() for index, cell in enumerate(row) if "/sign-in#" in cell

@@ -171,7 +171,7 @@ def add(
         class_list = read_class_list(from_.read_bytes(), str(from_))
         rows += class_list.rows
         if class_list.rows:
-            print_progress(class_list.note)
+            print_progress(class_list.note.removesuffix("."))
     students = extract_user_names(rows)
     if not students:
         raise CliError("Name the users to add, or give a class list with --from.", EXIT_USAGE)

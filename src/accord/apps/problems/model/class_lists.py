@@ -7,6 +7,7 @@ import io
 import itertools
 import re
 import unicodedata
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
@@ -23,6 +24,7 @@ _LOGIN_HEADINGS = (
     *("Nazwa użytkownika", "Логин", "ユーザ名", "用户名"),
 )
 _ADDRESS_HEADINGS = (
+    *("Emails", "Email addresses", "Adresse e-mail"),
     *("Email", "Email address", "mail", "Student email", "E-Mail-Adresse", "Adresse de courriel"),
     *(
         "Courriel",
@@ -35,9 +37,11 @@ _ADDRESS_HEADINGS = (
     *("メールアドレス", "电子邮件", "电子邮件地址", "邮箱"),
 )
 _NAME_HEADINGS = (
-    ("Vorname", "Name"),
-    *itertools.product(("name", "Full name", "Student", "Student name")),
+    *itertools.product(("Full name",)),
     *itertools.product(("First name",), ("Last name", "Surname")),
+    *itertools.product(("Vorname", "First name"), ("Name",)),
+    *itertools.product(("Name",), ("Last name", "Surname")),
+    *itertools.product(("name", "Student", "Student name")),
     ("Vorname", "Nachname"),
     *itertools.product(("Prénom",), ("Nom", "Nom de famille")),
     *itertools.product(("Nombre", "Nombre(s)"), ("Apellido(s)", "Apellido")),
@@ -65,6 +69,12 @@ _SECTION_HEADINGS = (
     ),
     *("Grupy", "Группы", "グループ", "小组"),
 )
+_HEADING_WORDS_PATTERN = re.compile(
+    r"((student|participant|member|team|user|login|name|id|number|no|e?mail|addresse?|class|list|roster"
+    r"|account|teilnehmer|studierende|matrikel(nummer)?|etudiant|alumno|estudiante)s?)+"
+)
+"""Words that head a column, but do not say whether it has the users."""
+_ROUNDED_NUMBER_PATTERN = re.compile(r"\d([.,]\d+)?E\+\d+")
 _HEADER_ADVICE = "Write a header, such as: name,email. Or call the column with the user names: user"
 _CANVAS_PSEUDO_STUDENTS = ("", "Points Possible", "Student, Test", "Test Student")
 """Canvas adds rows for the posting policy, the maximum points and the teacher's "student view"."""
@@ -151,15 +161,27 @@ def _read_single_column(rows: Sequence[Row], name: str) -> ClassList:
             )
 
     users = [row.cells[0] for row in rows]
-    kinds = [(_is_address(user), user.isdigit(), " " in user, user.islower()) for user in users]
-    if len(kinds) > 2 and len(set(kinds[1:])) == 1 and kinds[0] != kinds[1]:
+    if users and _may_be_heading(users[0], users[1:]):
         raise BadText(
             name,
             rows[0].line,
-            f"{users[0][:100]!r} differs from all other lines, and may be a heading. Begin the list with the "
-            "header: user",
+            f"{users[0][:100]!r} may be a heading. Begin the list with the header: user",
         )
     return ClassList([{"user": user} for user in users], f"{name}: a user in each line.")
+
+
+def _may_be_heading(first: str, others: Sequence[str]) -> bool:
+    """Return whether the first line of a list has a heading's words, or another form than the others."""
+    if _is_address(first):
+        return False
+    if _HEADING_WORDS_PATTERN.fullmatch(_simplify(first)) or any(map(_is_address, others)):
+        return True
+
+    def describe(text: str) -> tuple[bool, ...]:
+        return any(map(str.isdigit, text)), text.isdigit(), " " in text, text.islower()
+
+    traits = zip(describe(first), *map(describe, others), strict=True)
+    return len(others) > 1 and any(own not in rest for own, *rest in traits)
 
 
 def _read_columns(header: Row, rows: Sequence[Row], name: str) -> ClassList:
@@ -173,6 +195,11 @@ def _read_columns(header: Row, rows: Sequence[Row], name: str) -> ClassList:
         ]
 
     columns = find_columns(tuple(headings))
+    meaningful = {heading for group in columns for heading in group}
+    if repeated := next((h for h in meaningful if headings.count(h) > 1), None):
+        raise BadText(name, header.line, f"two columns are called {repeated}. Rename one.")
+
+    rows = [row for row in rows if row.cells != headings]  # two lists may have been joined
     candidates = columns.logins or _list_address_columns(headings, rows, columns.addresses)
     if len(candidates) > 1 or not set(candidates) <= {*columns.logins, *columns.addresses}:
         raise BadText(
@@ -182,7 +209,21 @@ def _read_columns(header: Row, rows: Sequence[Row], name: str) -> ClassList:
             "Call that column: user",
         )
 
-    people = [dict(itertools.zip_longest(headings, row.cells, fillvalue="")) for row in rows]
+    counts = Counter[str]()
+    keys = []
+    for heading in headings:
+        counts[heading] += 1
+        keys.append(
+            f"{heading} ({counts[heading]})" if heading and counts[heading] > 1 else heading
+        )
+
+    people = [dict(itertools.zip_longest(keys, row.cells, fillvalue="")) for row in rows]
+    for row, person in zip(rows, people, strict=True):
+        heading, text = _find_user(person)
+        if heading in columns.addresses and not _is_address(text):
+            problem = f"{text[:100]!r} is not an email address. Correct it, or remove the line."
+            raise BadText(name, row.line, problem)
+
     uses = {
         "users": ", or else ".join(dict.fromkeys(_find_user(person)[0] for person in people)),
         "names": " and ".join(columns.name),
@@ -241,6 +282,17 @@ def respell(text: str) -> str:
 
 
 def _normalize_user_name(text: str, number: int) -> UserName:
+    if _ROUNDED_NUMBER_PATTERN.fullmatch(text):
+        raise Invalid(
+            f"Person {number} is listed as {text}, a number that a spreadsheet has rounded. Format the "
+            "column as text, and save the list again."
+        )
+    if "@" in text and len(text.split()) > 1:
+        raise Invalid(
+            f"Person {number} is listed as {text[:100]!r}. Put names and addresses into columns of their "
+            "own, under the header: name,email"
+        )
+
     try:
         return UserName(validate_name(respell(text)))
     except Invalid as error:

@@ -38,13 +38,13 @@ class Roster(msgspec.Struct, frozen=True, kw_only=True):
 def build_roster(rows: Mapping[UserName, Mapping[str, str]]) -> Roster:
     """Return a roster with the columns of all rows. Raises Invalid if it is too large.
 
-    The tokens and sign-in links of an earlier enrollment's file are left out. Every grader could read them.
+    Passwords, tokens and sign-in links are left out. Every grader could read them.
     """
     secret_columns = {
         column
         for row in rows.values()
         for column, cell in row.items()
-        if column.strip().lower() == "token" or _SIGN_IN_LINK_PART in cell
+        if column.strip().lower() in ("token", "password") or _SIGN_IN_LINK_PART in cell
     }
     all_columns = dict.fromkeys(column for row in rows.values() for column in row)
     columns = tuple(column for column in all_columns if column not in secret_columns)

@@ -39,6 +39,12 @@ EXPORTS = {
         ["al", "b@u.example"],
     ),
     "no header": ("al\nbo\ncy", ["al", "bo", "cy"]),
+    "addresses in any case": (
+        "Al@u.example\nb@u.example\nc@u.example",
+        ["al@u.example", "b@u.example", "c@u.example"],
+    ),
+    "name and surname": ("Name,Surname\nAl,Li", ["al.li"]),
+    "two lists": ("user,Quiz,Quiz\nal,1,2\nuser,Quiz,Quiz\nbo,1,2", ["al", "bo"]),
     "one heading": ("NetID\nal", ["al"]),
 }
 REFUSALS = {
@@ -47,6 +53,13 @@ REFUSALS = {
     "no header": (b"al,Al Li\nbo,Bo Wu", "no known header.*name,email"),
     "header among the rows": (b"Al,a@u.example\nname,email\nBo,b@u.example", "no known header"),
     "unknown heading": (b"Matrikel\n1001\n1002", "may be a heading"),
+    "heading above addresses": (b"Teilnehmende\na@u.example", "may be a heading"),
+    "heading above words": (b"Team\nAlpha\nBeta", "may be a heading"),
+    "heading above mixed case": (b"Kennung\ns123\nS124", "may be a heading"),
+    "total": (b"Name,Email\nAl,a@u.example\nTotal,2", "line 3: '2' is not an email"),
+    "heading twice": (b"Name,Email,Name\nAl,a@u.example,Prof", "two columns are called Name"),
+    "name beside address": (b"Al a@u.example", "columns of their own"),
+    "rounded number": (b"user\n1.23457E+11", "has rounded"),
     "two addresses": (b"Name,Advisor,Email\nAl,p@u.example,a@u.example", "users: Advisor, Email"),
     "another's address": (b"Name,Advisor Email\nAl,p@u.example", "users: Advisor Email"),
     "two logins": (b"login,Username\na,b", "users: login, Username"),
