@@ -25,7 +25,6 @@ from accord.grader.replies.extraction import Target, extract_code
 READERS: dict[str, tuple[str, Callable[[Path], object]]] = {
     "settings.toml": ("a = %s", config._read_file),
     "settings.json": ('{"a": %s}', config._read_file),
-    "language.toml": ("a = %s", lambda path: parse_definition(path.read_text(), path.name)),
     "accord.yaml": ("a: %s", load_yaml),
     "batch.json": ('{"a": %s}', lambda path: read_json_object(str(path))),
     "samples.jsonl": ('{"a": %s}', lambda path: [*read_documents(path)]),
@@ -45,6 +44,27 @@ def test_deep_document_is_refused_with_the_limit(tmp_path, name, depth):
     errors = (ValueError, Invalid, CliError, DataError, BadRequest)
     with pytest.raises(errors, match="more than 200 levels"):
         read(tmp_path / name)
+
+
+def test_deep_definition_of_a_language_is_refused():
+    with pytest.raises(Invalid, match="nested too deeply"):
+        parse_definition(f"a = {nest(5000)}", "language.toml")
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "advice"),
+    [
+        ("b.txt", '{"completion": "x"}', "b.txt: it looks like JSON"),
+        ("b.jsonlines", '{"completion": "x", "completion": "y"}', "completion is given twice"),
+        ("b.json", "[{}]\n[{}]", "one record on each line"),
+    ],
+)
+def test_samples_in_a_directory_are_read_or_refused(tmp_path, name, text, advice):
+    (tmp_path / "a.json").write_text('{\n"a": {"b": 1, "b": 2}\n}\n\n{\n"a": 2\n}\n')
+    assert len([*read_documents(tmp_path)]) == 2
+    (tmp_path / name).write_text(text)
+    with pytest.raises(DataError, match=advice):
+        [*read_documents(tmp_path)]
 
 
 def test_limit_on_nesting_is_exact():

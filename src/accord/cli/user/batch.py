@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import enum
 import io
 import itertools
@@ -187,7 +188,8 @@ def submit(
     if template is not None:
         batch_fields.setdefault("name", default_batch_name(template))
         task_template = batch_params.build_template(template, options)
-        header = read_table(io.StringIO(sweep.get("csv", "")), str(csv), are_parameter_names).header
+        header, rows = read_table(io.StringIO(sweep.get("csv", "")), str(csv), are_parameter_names)
+        collections.deque(rows, maxlen=0)  # an error here has the file's name, unlike the server's
         if header or csv is None:  # or else the server says what is wrong with it
             names = [*(parameters or {}), *(header.cells if header else ())]
             batch_params.check_parameters_used(task_template, names)

@@ -7,7 +7,9 @@ import itertools
 import json
 import re
 import zlib
+from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
@@ -23,13 +25,14 @@ if TYPE_CHECKING:
 
 _GZIP_MAGIC = b"\x1f\x8b"
 _DATA_FILE_PATTERN = re.compile(
-    r"[^.].*\.((jsonl?|ndjson)(\.gz|\.txt|(?P<packed>\.(zstd?|bz2|xz|zip|lz4)))?|parquet|arrow)",
+    r"[^.].*\.((jsonl?|jsonlines|ndjson)(\.gz|\.txt|(?P<packed>\.(zstd?|bz2|xz|zip|lz4)))?|parquet|arrow)",
     re.IGNORECASE,
 )
 _OTHER_FILE_PATTERN = re.compile(
     r".*\.results\.json(\.gz)?|dataset_(infos?|dict)\.json|state\.json"
 )
 """MultiPL-E's harness and Hugging Face's ``save_to_disk`` put these files beside the data."""
+_JSON_START_PATTERN = re.compile(rb'[\xbb\xbf\xef\xfe\xff\s\[]*\{\s*"')
 _ROWS_PER_READ = 4
 """A row can have a hundred megabytes of tests."""
 _PARQUET_BUFFER_BYTES = 1 << 20
@@ -110,16 +113,30 @@ def _read_apps_split(directory: Path) -> Iterator[tuple[str, Document]]:
 
 
 def list_data_files(directory: Path) -> list[Path]:
-    """Return the data files below a directory. For a file, return only that."""
+    """Return the data files below a directory. For a file, return only that.
+
+    Raises DataError for a file that begins like JSON, but is not named so.
+    """
     if not directory.is_dir():
         return [directory]
-    return sorted(
-        path
-        for path in directory.rglob("*")
-        if _DATA_FILE_PATTERN.fullmatch(path.name)
-        and not _OTHER_FILE_PATTERN.fullmatch(path.name)
-        and not any(part.startswith(".") for part in path.relative_to(directory).parts)
-    )
+
+    files = []
+    for path in sorted(directory.rglob("*")):
+        is_hidden = any(part.startswith(".") for part in path.relative_to(directory).parts)
+        if is_hidden or _OTHER_FILE_PATTERN.fullmatch(path.name):
+            continue
+        if _DATA_FILE_PATTERN.fullmatch(path.name):
+            files.append(path)
+        elif (path.suffix in ("", ".txt") or ".json" in path.name) and _begins_like_json(path):
+            raise _error(str(path), "it looks like JSON. Name it .jsonl, or move it elsewhere.")
+    return files
+
+
+def _begins_like_json(path: Path) -> bool:
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return _JSON_START_PATTERN.match(file.read(100).replace(b"\0", b"")) is not None
 
 
 def _read_json(path: Path) -> Iterator[tuple[str, Any]]:
@@ -152,7 +169,7 @@ def _parse_lines(file: Iterator[str], path: Path) -> Iterator[tuple[str, Any]]:
         number = first[0]
         parts = [first[1]]
         for next_number, line in enumerate(file, first[0] + 1):
-            if line == "{\n" and parts[-1] == "}\n":
+            if line == "{\n" and next(filter(str.strip, reversed(parts))) == "}\n":
                 yield f"{path}, line {number}", _parse("".join(parts), path, number)
                 number = next_number
                 parts = []
@@ -170,13 +187,29 @@ def _parse_lines(file: Iterator[str], path: Path) -> Iterator[tuple[str, Any]]:
 
 
 def _parse(text: str, path: Path, first_line: int) -> Any:
+    repeated: list[tuple[Document, str]] = []
+
+    def build_object(pairs: list[tuple[str, Any]]) -> Document:
+        if len(built := dict(pairs)) < len(pairs):
+            repeated.append((built, Counter(key for key, _ in pairs).most_common(1)[0][0]))
+        return built
+
     try:
-        return parse_nested(load_json, text)
+        value = parse_nested(partial(load_json, build_object=build_object), text)
     except json.JSONDecodeError as error:
         place = f"{path}, line {first_line + error.lineno - 1}"
-        raise _error(place, f"it is not JSON: {error.msg}: column {error.colno}.") from error
+        advice = " Write one record on each line." if error.msg == "Extra data" else ""
+        problem = f"it is not JSON: {error.msg}: column {error.colno}.{advice}"
+        raise _error(place, problem) from error
     except ValueError as error:
         raise _error(f"{path}, line {first_line}", f"it cannot be read: {error}.") from error
+
+    # Deeper objects are a test's data, which its own harness reads in the same way.
+    records = set(map(id, value if repeated and isinstance(value, list) else [value]))
+    for record, key in repeated:
+        if id(record) in records:
+            raise _error(f"{path}, line {first_line}", f"{key[:100]} is given twice. Remove one.")
+    return value
 
 
 def _read_table(path: Path) -> Iterator[tuple[str, Any]]:

@@ -10,7 +10,7 @@ import pickle
 import pickletools
 import re
 import zlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -43,18 +43,18 @@ _FRAMING_OPCODES = ("PROTO", "FRAME", "MEMOIZE", "PUT", "BINPUT", "STOP")
 _DICTIONARY_OPCODES = ("EMPTY_DICT", "MARK", "SETITEM", "SETITEMS")
 
 
-def load_json(text: str | bytes) -> Any:
+def load_json(text: str | bytes, build_object: Callable[[list[Any]], Any] | None = None) -> Any:
     """Parse JSON, with NaN and with long integers. Raises DataError, ValueError or RecursionError.
 
     >>> load_json("1" + "0" * 5000) == 10**5000
     True
     """
     try:
-        return json.loads(text)
+        return json.loads(text, object_pairs_hook=build_object)
     except json.JSONDecodeError:
         raise
     except ValueError:
-        return json.loads(text, parse_int=_parse_long_integer)
+        return json.loads(text, parse_int=_parse_long_integer, object_pairs_hook=build_object)
 
 
 def _parse_long_integer(digits: str) -> int:
