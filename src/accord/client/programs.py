@@ -57,7 +57,19 @@ CHECKER_LANGUAGE_BY_SUFFIX = {
 }
 _KATTIS_TESTLIB_PATTERN = re.compile(rb"OK_EXIT_CODE\s+42")
 """Identifies a testlib.h that uses the Kattis exit codes."""
+_MAX_SEARCHED_BYTES = 16 << 10
+"""How much of the start of a source file is searched for a test framework."""
+_TEST_PATTERN = re.compile(
+    rb"^[ \t]*(?:import[ \t][^\n#]{0,200}|from[ \t]+)\b(?:pytest|unittest|doctest)\b|^def test_"
+    rb"|\borg\.(?:junit|testng)\b|node:test|gtest/gtest\.h|catch2/|(?:catch|doctest)\.h",
+    re.MULTILINE,
+)
 _MAIN_FILE_STEMS = ("__main__", "main")
+
+
+def has_unit_tests(source: bytes) -> bool:
+    """Return whether source code uses a well-known test framework."""
+    return _TEST_PATTERN.search(source, endpos=_MAX_SEARCHED_BYTES) is not None
 
 
 def is_source_file(name: str) -> bool:

@@ -1,7 +1,4 @@
-"""Recognizes the unit tests among a problem's files, and keeps them out of a compiler's messages.
-
-The reader of packages runs this module in a sandbox, so it uses only the standard library.
-"""
+"""Keeps the tests that are compiled with a submission out of the compiler's messages."""
 
 from __future__ import annotations
 
@@ -10,15 +7,12 @@ from collections.abc import Collection
 
 REPORT_FILE = "accord-report.xml"
 """The output file that is checked if JUnit or a teacher's command runs the tests beside the submission."""
-_MAX_SEARCHED_BYTES = 16 << 10
-"""How much of the start of a source file is searched for a test framework."""
-_TEST_PATTERN = re.compile(
-    rb"^[ \t]*(?:import[ \t][^\n#]{0,200}|from[ \t]+)\b(?:pytest|unittest|doctest)\b|^def test_"
-    rb"|\borg\.(?:junit|testng)\b|node:test|gtest/gtest\.h|catch2/|(?:catch|doctest)\.h",
-    re.MULTILINE,
-)
+_PLACE = r"(?P<path>[^\s:(]{1,300}\.\w+)(?::\d+:|:\(|: In |\(\d+,\d+\):)"
+"""How a message names its file. A quoted line of code, such as ``a.b(1)``, must not match."""
+_PLACE_PATTERN = re.compile(_PLACE)
 _MESSAGE_START_PATTERN = re.compile(
-    r"^(?=[^\s:(]{1,300}\.\w+[:(]|error[\[:]|warning:|In file included |\d+ errors?$)", re.MULTILINE
+    rf"^(?={_PLACE.replace('P<path>', ':')}|error(?::|\[E)|warning:|In file included |\d+ errors?$)",
+    re.MULTILINE,
 )
 _MISSING_SYMBOL_PATTERN = re.compile(
     r"(?:^ +symbol: +\w+ |error: (?:method|constructor|package) |no suitable \w+ found for "  # Java
@@ -32,11 +26,6 @@ _MISSING_SYMBOL_PATTERN = re.compile(
 _MAX_NAMED_SYMBOLS = 20
 
 
-def has_unit_tests(source: bytes) -> bool:
-    """Return whether source code uses a well-known test framework."""
-    return _TEST_PATTERN.search(source, endpos=_MAX_SEARCHED_BYTES) is not None
-
-
 def hide_tests(output: str, test_files: Collection[str]) -> str:
     r"""Return a compiler's output, in which only missing symbols remain of its messages about these files.
 
@@ -48,18 +37,25 @@ def hide_tests(output: str, test_files: Collection[str]) -> str:
     if not mention.search(output):
         return output
 
-    messages = _MESSAGE_START_PATTERN.split(output)
-    hidden = "".join(message for message in messages if mention.search(message))
-    # A message about a library's header may quote the values with which a test uses it.
-    kept = "".join(m for m in messages if not (mention.search(m) or m.startswith("/")))
+    hidden = ""
+    kept = ""
+    for message in _MESSAGE_START_PATTERN.split(output):
+        place = _PLACE_PATTERN.match(message)
+        if mention.search(place["path"] if place else message):
+            hidden += message
+        # A message about a library's header may quote the values with which a test uses it.
+        elif not message.startswith("/"):
+            kept += message
+        elif mention.search(message):  # the linker's
+            hidden += message
 
     symbols = list(dict.fromkeys(_MISSING_SYMBOL_PATTERN.findall(hidden)))[:_MAX_NAMED_SYMBOLS]
+    if not hidden:
+        return output
     if symbols:
         note = (
             f"The tests need what your program lacks, or declares differently: {', '.join(symbols)}"
         )
     else:
-        note = (
-            "Messages about the tests are hidden. Compare your names and types with the statement."
-        )
+        note = "Messages about the problem's own files are hidden. Check your names and types."
     return f"{kept.rstrip()}\n{note}\n".lstrip("\n")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from accord.core.grading.unit_tests import REPORT_FILE, has_unit_tests, hide_tests
+from accord.core.grading.unit_tests import hide_tests
 from accord.core.model.replica import Phase
 from accord.core.model.result import StepResult, Verdict
 from accord.executor.run.case import CasePlan
@@ -17,7 +17,7 @@ def prepare_program(
     run: Run, runner: ProgramRunner, plan: CasePlan, outputs: Outputs
 ) -> tuple[StepResult | None, Verdict]:
     """Call ``runner.prepare``. Of its messages about hidden tests, ``outputs`` gets only the symbols."""
-    test_files = _list_hidden_test_files(run, plan)
+    test_files = _list_hidden_files(plan)
     if not test_files:
         return runner.prepare(outputs)
 
@@ -33,8 +33,8 @@ def prepare_program(
     return outcome
 
 
-def _list_hidden_test_files(run: Run, plan: CasePlan) -> list[str]:
-    """Return the paths of the unit tests that are compiled with the program, unless its user may read all."""
+def _list_hidden_files(plan: CasePlan) -> list[str]:
+    """Return the paths of the problem's files, any of which may hold tests, unless the user may read all."""
     tests = plan.test_set
     problem = plan.spec.problem
     if not (tests and problem and plan.spec.compile):
@@ -44,7 +44,4 @@ def _list_hidden_test_files(run: Run, plan: CasePlan) -> list[str]:
         return []
 
     included = tests.include.get(plan.spec.language or "")
-    files = {**tests.files, **(included.files if included else {})}
-    if tests.expected and tests.expected.file == REPORT_FILE:
-        return list(files)
-    return [path for path, file in files.items() if has_unit_tests(next(run.read(file), b""))]
+    return [*tests.files, *(included.files if included else ())]

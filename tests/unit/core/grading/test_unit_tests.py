@@ -51,7 +51,17 @@ def test_the_messages_about_the_program_stay() -> None:
 
 def test_another_error_in_a_test_is_not_quoted() -> None:
     output = 'TwiceTest.java:4: error: incompatible types\n int a = of("24681");\n'
-    assert hide_tests(output, FILES).startswith("Messages about the tests are hidden.")
+    assert hide_tests(output, FILES).startswith("Messages about the problem's own files")
+
+
+def test_a_quoted_line_without_indentation_is_no_message_of_its_own() -> None:
+    output = JAVAC.replace("    @Test void half() { assertEquals", "Assertions.assertEquals")
+    assert hide_tests(output, FILES) == hide_tests(JAVAC, FILES)
+
+
+def test_a_message_about_the_program_may_name_a_test() -> None:
+    output = 'main.cpp:1:10: error: bad\n    1 | #include "TwiceTest.cpp"\n'
+    assert hide_tests(output, FILES) == output
 
 
 def test_no_order_of_messages_shows_a_value() -> None:

@@ -32,9 +32,9 @@ def has_function_tests(problem: Mapping[str, Any]) -> bool:
 def refuse_unisolated(reason: str) -> Invalid:
     """Return the error for tests that cannot be isolated, and that the teacher has not accepted."""
     return Invalid(
-        f"{reason} A submission can read a test that is not isolated, and forge its points. To accept "
-        "that, add unit_tests: {isolate: where_possible} to accord.yaml, or upload the package with "
-        '"Accept tests that cannot be isolated".'
+        f"{reason} A submission can read a test that is not isolated, and forge its points. Change the "
+        "test, or accept that: add unit_tests: {isolate: where_possible} to accord.yaml, or upload "
+        'the package with "Accept tests that cannot be isolated".'
     )
 
 

@@ -22,7 +22,6 @@ from accord.apps.problems.authoring.packages.model import ProblemPackage
 from accord.cli.user.run import describe_outcome
 from accord.client import Client, Conflict, Limits
 from accord.config import Settings
-from accord.core.grading import unit_tests
 from accord.core.lifecycle.admission import check_path
 from accord.core.model.errors import Invalid, TooLarge
 from accord.core.model.limits import MIB
@@ -114,7 +113,6 @@ def _bundle_reader() -> bytes:
 
         add("main.py", Path(guest.__file__).read_bytes())
         add("accord/__init__.py", b"")
-        add(f"{unit_tests.__name__.replace('.', '/')}.py", Path(unit_tests.__file__).read_bytes())
         for package in ("accord.client", packages.__name__, "yaml"):
             spec = find_spec(package)
             root = Path(spec.origin or "").parent if spec else Path()

@@ -119,8 +119,16 @@ def _find_sources(root: Path) -> dict[str, dict[str, Path]]:
 
     sources: dict[str, dict[str, Path]] = {}
     for language, path in found:
-        if path.is_file():
-            sources.setdefault(language, {})[path.suffix] = path
+        if not path.is_file():
+            continue
+        paths = sources.setdefault(language, {})
+        if (
+            (other := paths.get(path.suffix))
+            and other.parent == path.parent == root
+            and other != path
+        ):
+            raise ValueError(f"{other} and {path.name} are both statements. Remove one.")
+        paths[path.suffix] = path
     return sources
 
 
