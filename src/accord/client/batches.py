@@ -372,8 +372,7 @@ def flatten_result(result: Mapping[str, Any]) -> dict[str, Any]:
     if toolchain := result.get("toolchain"):
         row["toolchain"] = "{name}: {version} {digest}".format_map(toolchain).rstrip()
     labels = (f"{key}:{value}" for key, value in result.get("labels", {}).items())
-    if "files_dropped" in result:
-        row["files_dropped"] = " ".join(result["files_dropped"])
+    row |= {name: " ".join(result[name]) for name in ("edited", "files_dropped") if name in result}
     return {**row, "labels": " ".join(labels), "files": " ".join(result["files"])}
 
 

@@ -61,6 +61,8 @@ class BatchResult(_TaskOutcome):
     """The output files, by path."""
     files_dropped: Sequence[str]
     """The first paths that match ``outputs``, but are not in ``files``."""
+    edited: Sequence[str]
+    """The fields that a retry has changed, such as source."""
 
 
 class TaskSummary(_TaskOutcome):

@@ -99,3 +99,9 @@ def current_extensions() -> Sequence[GatewayExtension]:
     """Return the extensions of the application that handles the current request."""
     extensions: Sequence[GatewayExtension] = current_app.extensions[EXTENSIONS_KEY]
     return extensions
+
+
+def is_scoring(labels: Mapping[str, str]) -> bool:
+    """Return whether a batch or task with these labels scores programs, so that any verdict is a result."""
+    label_sets = (required for app in current_extensions() for required in app.scoring_labels)
+    return any(required.items() <= labels.items() for required in label_sets)

@@ -27,6 +27,7 @@ from accord.core.lifecycle.status import (
     TaskQuery,
     TaskSummary,
     index_of,
+    search_text_of,
     summary_of,
 )
 from accord.core.lifecycle.status_keys import status_key_of
@@ -487,7 +488,7 @@ def _matches(summary: TaskSummary, query: TaskQuery) -> bool:
 
 
 def _matches_text(summary: TaskSummary, text: str) -> bool:
-    return text.casefold() in summary.name.casefold() or summary.id.startswith(text.upper())
+    return text.casefold() in search_text_of(summary) or summary.id.startswith(text.upper())
 
 
 def _is_after_cursor(summary: TaskSummary, query: TaskQuery) -> bool:

@@ -77,6 +77,7 @@ SHOWN_FIELDS: Mapping[type[msgspec.Struct], tuple[str, ...]] = {
         "key",
         "retry_of",
         "explicit",
+        "edited",
         "courses",
         "audited_user",
         "pool",

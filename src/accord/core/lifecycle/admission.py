@@ -29,7 +29,7 @@ from accord.core.model.images import languages_in, missing_commands
 from accord.core.model.languages import PRESETS, Preset
 from accord.core.model.limits import MIN_LIMITS, Limits, format_limit
 from accord.core.model.parameters import ListAxis, format_value
-from accord.core.model.result import Content, inline_content
+from accord.core.model.result import Content, ErrorClass, inline_content
 from accord.core.model.scripts import check_takes_arguments
 from accord.core.model.serialization import check_constraints, encode
 from accord.core.model.spec import (
@@ -123,8 +123,19 @@ def owner_of_content(new_task: NewTask, path: str) -> UserName:
     return new_task.user
 
 
+def is_unfilled_template(task: Task) -> bool:
+    """Return whether a sweep's task has the template itself as its spec, because its values did not fit."""
+    first = task.replica(0)
+    is_rejected = first and first.error_class is ErrorClass.BAD_INPUT and first.sent_time is None
+    return bool(task.parameters and is_rejected)
+
+
 def check_retryable(task: Task) -> None:
-    """Raise Invalid for a reduce task that got no results, because a retry would run without them."""
+    """Raise Invalid for a task whose retry would run without its parameters, or without a batch's results."""
+    if is_unfilled_template(task):
+        raise Invalid(
+            "The template gives no valid task for these parameters. Correct it, and submit a new batch."
+        )
     if task.reduces is not None and task.spec.data is None:
         raise Invalid(
             f"This reduce task could not be given the results of batch {task.reduces}, so a retry would "

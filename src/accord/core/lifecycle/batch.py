@@ -136,6 +136,8 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     to 0.7 ran such a task.
     """
     done: float | None = None
+    idle_seconds: float = 0.0
+    """How long the batch was done before its retries."""
     has_dependents: bool = False
     """True if dependent tasks have yet to be notified that the batch has ended."""
     purging: bool = False
@@ -446,7 +448,8 @@ def _explain_done(view: BatchView) -> str:
 
 def _explain_cancelled(view: BatchView) -> str:
     ungenerated = view.batch.total - view.batch.generated
-    text = f"It was cancelled after {view.counters.done:,} tasks."
+    finished = view.counters.done - view.counters.by_status.get(Status.CANCELLED, 0)
+    text = f"It was cancelled after {finished:,} of {view.batch.total:,} tasks."
     return f"{text} {ungenerated:,} more tasks were never created." if ungenerated else text
 
 

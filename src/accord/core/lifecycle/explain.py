@@ -50,7 +50,7 @@ from accord.core.model.replica import (
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.spec import ISOLATION_LEVELS, WEAK_ISOLATION_NOTICES
 from accord.core.model.task import Task, quorum_of
-from accord.core.model.units import format_rough_duration, format_size, pluralize
+from accord.core.model.units import format_rough_duration, format_seconds, format_size, pluralize
 from accord.core.scheduling.executor import (
     Executor,
     ExecutorInfo,
@@ -567,10 +567,21 @@ def _describe_running_replica(task: Task, replica: Replica, cluster: ClusterSnap
         effect = "count towards its delay_bound" if is_fixed else "get more time while they advance"
         duration = format_rough_duration(replica.transfer_delay)
         transfer_note = f" Transfers have taken {duration}, and {effect}."
+
+    step = (phase is Phase.COMPILING and task.spec.compile) or task.spec.execute
+    limit = format_seconds(step.limits.wall)
+    if step is task.spec.execute and number_of_cases(task.spec):
+        limit += " for each test case"
+    if step.limits.cpu < step.limits.wall:
+        limit += f", with {format_seconds(step.limits.cpu)} of CPU time"
+
+    deadline_note = ""
+    if elapsed > step.limits.wall or task.spec.redundancy.delay_bound is not None:
+        left = format_rough_duration(seconds_left)
+        deadline_note = f" If it does not end within {left}, it is tried again."
     return (
         f"{phase_label} on {replica.executor}, sent {format_rough_duration(elapsed)} ago."
-        f"{transfer_note}"
-        f" If it does not end within {format_rough_duration(seconds_left)}, it is tried again."
+        f"{transfer_note} Its time limit is {limit}.{deadline_note}"
     )
 
 

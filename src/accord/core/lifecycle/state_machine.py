@@ -149,6 +149,7 @@ def _build_task(new_task: NewTask, task_id: TaskId, now: float, origin: TaskOrig
         key=new_task.key,
         retry_of=new_task.retry_of,
         explicit=new_task.explicit,
+        edited=new_task.edited,
         courses=new_task.courses,
         quorum=1 if _starts_unreplicated(new_task.spec.redundancy) else None,
         target_replicas=_initial_target_replicas(new_task.spec.redundancy),

@@ -31,7 +31,16 @@ from accord.core.model.failures import (
     classify_replica,
     describe_failure,
 )
-from accord.core.model.ids import BatchId, ExecutorName, ProblemName, TaskId, UserName, id_prefix_at
+from accord.core.model.ids import (
+    BatchId,
+    ExecutorName,
+    ProblemName,
+    TaskId,
+    UserName,
+    id_prefix_at,
+    index_and_attempt,
+)
+from accord.core.model.parameters import format_value
 from accord.core.model.replica import ComparisonState, Outcome, Phase, Replica, ReplicaState, Stage
 from accord.core.model.reruns import find_survived_loss, rerun_holder
 from accord.core.model.result import Result, StepResult, Verdict
@@ -137,7 +146,7 @@ class TaskQuery(msgspec.Struct, frozen=True, kw_only=True):
     ran_again: bool = False
     """True selects only the tasks that ran again after a machine was lost."""
     search: str = ""
-    """A substring of the name or a prefix of the ID, case-insensitive."""
+    """A substring of ``search_text_of`` or a prefix of the ID, case-insensitive."""
     limit: int = 50
     cursor: str | None = None
     """The ID after which the page begins, as returned with the previous page."""
@@ -180,6 +189,8 @@ class TaskSummary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     score: float | None = None
     """The points earned on the test cases. None until there is a verdict."""
     assignment: str | None = None
+    edited: tuple[str, ...] = ()
+    """As in ``Task``."""
 
     @property
     def display_status(self) -> str:
@@ -383,7 +394,20 @@ def summarize_for_staff(task: Task, phases: Mapping[int, Phase] | None = None) -
         problem_version=problem.version if problem else None,
         score=_score(task, result) if result and result.score_visibility == "visible" else None,
         assignment=(problem.assignment or None) if problem else None,
+        edited=task.edited,
     )
+
+
+def search_text_of(task: TaskSummary) -> str:
+    """Return each name by which a list may show a task, on a line of its own, for a search."""
+    names = [task.name]
+    if task.parameters:
+        names.append(", ".join(f"{k}={format_value(v)}" for k, v in task.parameters.items()))
+    if task.batch:
+        names.append(f"#{index_and_attempt(task.id)[0]}")
+    if task.problem:
+        names.append(f"Submission to {task.problem}")
+    return "\n".join(names).casefold()
 
 
 def _score(task: Task, result: Result) -> float | None:

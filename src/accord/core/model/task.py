@@ -126,6 +126,8 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     retry_of: TaskId | None = None
     explicit: ExplicitFields | None = None
     """Which fields its request gave, if that is known."""
+    edited: tuple[str, ...] = ()
+    """The fields that this retry, or one that it repeats, has changed."""
     courses: tuple[str, ...] = ()
     """The courses whose hidden test cases the task has, although it is not a submission to them."""
     audited_user: UserName | None = None
@@ -193,8 +195,15 @@ class NewTask(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     key: str | None = None
     retry_of: TaskId | None = None
     explicit: ExplicitFields | None = None
+    edited: tuple[str, ...] = ()
     courses: tuple[str, ...] = ()
     """The courses for which the user, who teaches them, runs the task."""
+
+
+def copy_for_retry(task: Task) -> NewTask:
+    """Return a new task with the content of an earlier one, but without its idempotency key."""
+    fields = {name: getattr(task, name) for name in NewTask.__struct_fields__}
+    return msgspec.structs.replace(NewTask(**fields), key=None, retry_of=task.id)
 
 
 def quorum_of(task: Task) -> int:

@@ -10,6 +10,7 @@ from typing import Any
 from flask import Response, request
 from pydantic import BaseModel, Field
 
+from accord.core.lifecycle.admission import is_unfilled_template
 from accord.core.lifecycle.batch import (
     RETRYABLE_STATUSES,
     Batch,
@@ -24,6 +25,7 @@ from accord.core.model.errors import (
     AlreadyDone,
     Forbidden,
     Invalid,
+    NotDone,
     NotFound,
     NotSupported,
     StorageFull,
@@ -450,7 +452,7 @@ def to_batch_query(query: BatchListQuery, caller: Caller) -> BatchQuery:
         live=query.live,
         since=parse_timestamp(query.since, "since"),
         until=parse_timestamp(query.until, "until"),
-        search=query.search,
+        search=query.search.strip(),
         limit=query.limit,
         cursor=query.cursor or None,
     )
@@ -527,6 +529,13 @@ def retry(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refus
 def replay(path: BatchPath, query: ReplayQuery) -> Response:
     """Rerun up to 100 unsuccessful tasks, optionally with changes. Each keeps its index in the batch."""
     batch = get_batch_for_update(path.batch_id).batch
+    if batch.generated < batch.total:
+        raise NotDone(
+            "Not all tasks of the template are created yet, and those would not be changed. Submit "
+            "a new batch instead, or wait.",
+            id=batch.id,
+        )
+
     judicator = current_services().judicator
     page = search_full_page(
         TaskQuery(
@@ -538,7 +547,8 @@ def replay(path: BatchPath, query: ReplayQuery) -> Response:
         )
     )
 
-    old_tasks = [judicator.get(item.id).task for item in page.items]
+    listed = (judicator.get(item.id).task for item in page.items)
+    old_tasks = [task for task in listed if not is_unfilled_template(task)]
     new_ids: list[str] = [next_attempt_id(task.id) for task in old_tasks]
 
     until = query.until

@@ -14,7 +14,7 @@ from accord.gateway.api.tasks import (
     EDIT_OPENAPI,
     read_changes,
     resolve_user_filter,
-    retry_task,
+    retry_tasks,
     search_full_page,
 )
 from accord.gateway.http.auth import Caller, current_caller, current_services
@@ -115,11 +115,12 @@ def replay(group: str, changes: object, caller: Caller, until: str | None = None
     page = search_full_page(query)
     if not page.items:
         raise NotFound("There is no group of dead letters with this name. List the groups.")
-    new_tasks = [retry_task(services.judicator.get(item.id), changes) for item in page.items]
+    new_tasks = retry_tasks([services.judicator.get(item.id) for item in page.items], changes)
+    first_time = min(task.add_time for task in new_tasks)
     return ReplayOut(
         tasks=[task.id for task in new_tasks],
         remaining=page.remaining,
-        until=until or format_timestamp(new_tasks[0].add_time - TIME_RESOLUTION_SECONDS) or "",
+        until=until or format_timestamp(first_time - TIME_RESOLUTION_SECONDS) or "",
     )
 
 

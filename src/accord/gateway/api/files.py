@@ -30,6 +30,7 @@ from accord.gateway.api.responses import (
     API_PREFIX,
     FileOut,
     file_out,
+    has_only_live_output,
     json_response,
     load_case_pack,
     read_content,
@@ -39,6 +40,7 @@ from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.fairness import run_in_thread, yield_to_others
 from accord.gateway.http.parsing import QueryModel
+from accord.ports.judicator import TaskUpdates
 from accord.system.zip_stream import stream_zip
 
 _CHUNK_BYTES = 256 * 1024
@@ -113,7 +115,23 @@ def download_file(path: FilePath, query: FileQuery) -> Response:
     task = get_task(path.task_id).task
     if path.name == "outputs":
         return _stream_outputs(files_of(task, query.replica))
+    if path.name in _STREAM_NAMES and query.replica is None and has_only_live_output(task):
+        return _stream_live_output(task, path.name)
     return download_response(_find_download(task, path.name, query.replica))
+
+
+def _stream_live_output(task: Task, name: str) -> Response:
+    """Respond with all that a task without a result has sent of a stream."""
+    follow = partial(current_services().judicator.follow, task.id)
+
+    def read(updates: TaskUpdates) -> Iterator[bytes]:
+        while data := b"".join(chunk.data for chunk in updates.chunks if chunk.stream == name):
+            yield data
+            updates = follow(updates.cursor, 0.0)
+
+    response = Response(read(follow("", 0.0)), content_type="application/octet-stream")
+    response.headers["Content-Disposition"] = f"attachment; filename={name}"
+    return response
 
 
 def _stream_outputs(files: dict[str, Content]) -> Response:
@@ -192,7 +210,8 @@ def _find_download(task: Task, name: str, replica_number: int | None) -> Downloa
         return _zip_download({n: c for n, c in files.items() if n.startswith("source/")})
     if name in _STREAM_NAMES and not is_done(task):
         raise NotDone(f"{name} is available when the task is done. Follow its events until then.")
-    if name in _STREAM_NAMES and replica_number is None and task.canonical is None:
+    has_results = any(replica.result for replica in task.replicas)
+    if name in _STREAM_NAMES and replica_number is None and task.canonical is None and has_results:
         raise NotFound(
             "The task has no result. Add ?replica=NUMBER to get the output of a replica."
         )

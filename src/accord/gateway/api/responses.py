@@ -31,6 +31,7 @@ from accord.core.lifecycle.status import (
     TaskPage,
     TaskSummary,
     displayed_replica,
+    is_done,
     measured_step,
     reason_of,
     result_of,
@@ -424,7 +425,7 @@ def _trim_partial_utf8(data: bytes) -> bytes:
 
 
 def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
-    """Build the response for a task. If it has no result, its replicas' output is available only as files."""
+    """Build the response for a task. Without a result, it has only the live output of its last run."""
     task = view.task
     result = result_of(task)
     step = measured_step(task, result)
@@ -467,7 +468,7 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
         language=task.spec.language,
         spec=spec_out(spec),
         links=_task_links(task),
-        **_stream_fields(result, judicator),
+        **_stream_fields(result, judicator) | _live_stream_fields(task, judicator),
     )
 
 
@@ -563,6 +564,21 @@ def _stream_fields(result: Result | None, judicator: Judicator) -> dict[str, Any
             fields["truncated"] |= truncated
             if error:
                 fields["unreadable"][prefix + stream] = error
+    return fields
+
+
+def has_only_live_output(task: Task) -> bool:
+    """Return whether a task has ended without any result, after it was sent to an executor."""
+    was_sent = any(replica.sent_time is not None for replica in task.replicas)
+    return was_sent and not any(replica.result for replica in task.replicas) and is_done(task)
+
+
+def _live_stream_fields(task: Task, judicator: Judicator) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
+    for chunk in judicator.follow(task.id, "", 0.0).chunks if has_only_live_output(task) else ():
+        fields[chunk.stream] = _trim_partial_utf8(chunk.data).decode("utf-8", "replace")
+        if len(chunk.data) >= MAX_INLINE_OUTPUT_BYTES:
+            fields |= {f"{chunk.stream}_truncated": True, "truncated": True}
     return fields
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -15,15 +16,30 @@ from werkzeug.exceptions import TooManyRequests
 
 from accord.core.grading.redaction import has_hidden_cases
 from accord.core.lifecycle.admission import check_retryable
-from accord.core.lifecycle.batch import BatchQuery
+from accord.core.lifecycle.batch import RETRYABLE_STATUSES, BatchQuery
 from accord.core.lifecycle.disagreement import has_differing_results
 from accord.core.lifecycle.explain import explain_for_student
 from accord.core.lifecycle.status import DISPLAY_STATUSES, Status, TaskPage, TaskQuery, status_of
-from accord.core.model.errors import Forbidden, Invalid, NotFound, Unavailable, Unschedulable
-from accord.core.model.ids import BatchId, TaskId, UserName, first_id_after, parse_task_id
+from accord.core.model.errors import (
+    AlreadyDone,
+    Forbidden,
+    Invalid,
+    NotFound,
+    Unavailable,
+    Unschedulable,
+)
+from accord.core.model.ids import (
+    BatchId,
+    TaskId,
+    UserName,
+    first_id_after,
+    has_next_attempt_id,
+    next_attempt_id,
+    parse_task_id,
+)
 from accord.core.model.result import Verdict
 from accord.core.model.spec import secrets_of
-from accord.core.model.task import NewTask, Task
+from accord.core.model.task import NewTask, Task, copy_for_retry
 from accord.core.model.user import Role
 from accord.gateway.api.abandoned import DISCONNECT_CHECK_SECONDS, check_client_connected
 from accord.gateway.api.intake.retries import SECRET_SAFE_FIELDS
@@ -44,6 +60,7 @@ from accord.gateway.api.responses import (
     short_form,
     task_out,
 )
+from accord.gateway.extension import is_scoring
 from accord.gateway.http.auth import (
     Caller,
     current_caller,
@@ -53,6 +70,7 @@ from accord.gateway.http.auth import (
     trade_upload_slot,
 )
 from accord.gateway.http.errors import api_blueprint
+from accord.gateway.http.fairness import yield_to_others
 from accord.gateway.http.parsing import (
     NoQuery,
     QueryModel,
@@ -77,6 +95,8 @@ matches names, so it returns false candidates.
 """
 MAX_WAIT_SECONDS = 60.0
 """The longest that one long poll may wait."""
+
+_CANCEL_WAIT_SECONDS = 10.0
 
 api = api_blueprint("tasks", "Tasks", f"{API_PREFIX}/tasks")
 
@@ -393,7 +413,7 @@ def to_task_query_in_batch(
         ran_again=query.ran_again,
         since=parse_timestamp(query.since, "since"),
         until=parse_timestamp(query.until, "until"),
-        search=query.search,
+        search=query.search.strip(),
         limit=query.limit,
         cursor=query.cursor or None,
         oldest_first=query.order == "oldest",
@@ -582,15 +602,76 @@ def retry(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuse
 
 def retry_task(view: TaskView, changes: object) -> Task:
     """Resubmit a done task, optionally with changes. Raises NotDone, Invalid or Forbidden."""
+    return retry_tasks([view], changes)[0]
+
+
+def retry_tasks(views: Sequence[TaskView], changes: object) -> list[Task]:
+    """Return a retry of each task. That of a batch's unsuccessful task takes its place in the batch."""
+    retries: dict[TaskId, Task] = {}
+    members_by_batch: defaultdict[BatchId, list[Task]] = defaultdict(list)
+    for view in views:
+        yield_to_others()
+        task = view.task
+        # A grader has used the first result, and only a rejudge may change a submission's.
+        is_member = not (task.spec.problem or is_scoring(task.labels))
+        if task.batch and is_member and view.status in RETRYABLE_STATUSES:
+            members_by_batch[task.batch].append(task)
+        else:
+            retries[task.id] = _retry_alone(view, changes)
+
+    # One call for each batch, so that its reduce task runs once.
+    for batch_id, tasks in members_by_batch.items():
+        retries |= _retry_in_batch(batch_id, tasks, changes)
+    return [retries[view.task.id] for view in views]
+
+
+def _is_exact_copy(task: Task, changes: object) -> bool:
+    """Return whether a retry can skip parsing. It keeps a raised priority only for an administrator."""
+    return changes is None and (current_caller().admin or task.priority <= 0)
+
+
+def _retry_alone(view: TaskView, changes: object) -> Task:
     has_hidden = has_hidden_cases(view.task)
     if view.status.done and has_hidden:
         _check_problem_retry(view.task, changes)
-    is_unchanged = has_hidden or (
-        changes is None and (current_caller().admin or view.task.priority <= 0)
-    )
+    is_unchanged = has_hidden or _is_exact_copy(view.task, changes)
     if is_unchanged or not view.status.done:  # the judicator raises NotDone
         return current_services().judicator.retry_task(view.task.id, current_caller().user)
     return current_services().judicator.add(apply_edits([view.task], changes or {}))[0]
+
+
+def _retry_in_batch(batch_id: BatchId, tasks: list[Task], changes: object) -> dict[TaskId, Task]:
+    """Replace the newest attempt of each task. Without changes, a running or successful one is the retry."""
+    judicator = current_services().judicator
+    retry_ids = {}
+    replacements = {}
+    for task in tasks:
+        check_retryable(task)
+        newest = _find_newest_attempt(task)
+        retry_ids[task.id] = newest.id
+        if not changes and status_of(newest) not in RETRYABLE_STATUSES:
+            continue
+        if not has_next_attempt_id(newest.id):
+            raise AlreadyDone("This task has had all its retries. Submit a new batch.", id=task.id)
+
+        is_copy = _is_exact_copy(task, changes)
+        new_task = copy_for_retry(task) if is_copy else apply_edits([task], changes or {})[0]
+        replacements[newest.id] = msgspec.structs.replace(new_task, retry_of=newest.id)
+        retry_ids[task.id] = next_attempt_id(newest.id)
+
+    if replacements:
+        judicator.replace_tasks(batch_id, list(replacements.values()))
+    return {task_id: judicator.get(retry_id).task for task_id, retry_id in retry_ids.items()}
+
+
+def _find_newest_attempt(task: Task) -> Task:
+    judicator = current_services().judicator
+    while task.retried_by:
+        task = judicator.get(task.retried_by).task
+    # The website cancels an edited retry just before it sends the next one.
+    if status_of(task) is Status.CANCELLING:
+        task = judicator.get(task.id, _CANCEL_WAIT_SECONDS).task
+    return task
 
 
 def apply_edits(tasks: Sequence[Task], changes: object) -> list[NewTask]:
@@ -612,8 +693,11 @@ def apply_edits(tasks: Sequence[Task], changes: object) -> list[NewTask]:
         for task in tasks
     ]
     parser.blobs.send(new_tasks)
+    fields = changes.keys() - {"live"} if isinstance(changes, dict) else set()
     return [
-        msgspec.structs.replace(new_task, courses=task.courses)
+        msgspec.structs.replace(
+            new_task, courses=task.courses, edited=tuple(sorted(fields.union(task.edited)))
+        )
         for new_task, task in zip(new_tasks, tasks, strict=True)
     ]
 

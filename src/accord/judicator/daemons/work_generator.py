@@ -39,14 +39,14 @@ from accord.core.model.parameters import TableAxis, inner_size, parameters_at
 from accord.core.model.result import Content
 from accord.core.model.serialization import encode
 from accord.core.model.spec import Assimilation
-from accord.core.model.task import NewTask, Scalar, Task
+from accord.core.model.task import NewTask, Scalar, Task, copy_for_retry
 from accord.judicator.context import JudicatorContext
 from accord.judicator.daemons.periodic import FailureBackoff
 from accord.judicator.daemons.user_workers import UserWorkers
 from accord.judicator.daemons.webhook import WebhookAssimilator, encode_event
 from accord.judicator.handlers.dependencies import DependencyTracker
 from accord.judicator.handlers.results_archive import ResultsArchive
-from accord.judicator.handlers.tasks import TaskFactory, copy_for_retry
+from accord.judicator.handlers.tasks import TaskFactory
 from accord.judicator.records.blob_ledger import announce_expiry
 from accord.judicator.scheduler.messages import PurgeBatch
 from accord.judicator.scheduler.tasks import MAX_BYTES_PER_TURN
@@ -236,9 +236,9 @@ class AdvanceBatches:
 
     def _make_retry(self, batch: Batch, task: Task, now: float) -> Task:
         retry_id = next_attempt_id(task.id)
-        if batch.template is None:
-            origin = TaskOrigin(batch=batch.id)
-            return self._task_factory.create(copy_for_retry(task, task.id), retry_id, now, origin)
+        if batch.template is None or task.edited:
+            origin = TaskOrigin(batch=batch.id, parameters=task.parameters)
+            return self._task_factory.create(copy_for_retry(task), retry_id, now, origin)
         template = _replace(batch.template, retry_of=task.id)
         return self._task_factory.from_template(template, task.parameters, retry_id, now, batch)
 

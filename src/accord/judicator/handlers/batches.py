@@ -480,14 +480,15 @@ class BatchHandler(BatchCalls):
 
         def add_replacements(batch: Batch) -> tuple[Batch, Sequence[Task]]:
             self._submissions.check_batch(Change.RETRY, batch, batch.user)
-            if batch.generated < batch.total:
+            is_cut_short = batch.done is None or batch.generated < batch.total
+            if batch.cancel_requested_at is not None and is_cut_short:
                 raise NotDone(
-                    "Not all tasks of the template are created yet, and those would not be changed. Submit "
-                    "a new batch instead, or wait.",
+                    "The batch was cancelled, and has other tasks to finish or create. Retry the whole "
+                    "batch once it is cancelled.",
                     id=batch_id,
                 )
             batch = _replace(batch, toolchains={**pins, **batch.toolchains})
-            if batch.done is None:
+            if batch.done is None and batch.reduce_task is None:
                 return _replace(batch, last_added_at=now), replacements
             _check_reduce_attempts(batch)
             return _replace(
@@ -571,6 +572,7 @@ def _reset_for_retry(batch: Batch, now: float) -> Batch:
         retry_before=now,
         cancel_requested_at=None,
         done=None,
+        idle_seconds=batch.idle_seconds + (now - batch.done if batch.done else 0.0),
         reduce_task=None,
         reduce_round=batch.reduce_round + had_reduce_task,
         omitted=0,

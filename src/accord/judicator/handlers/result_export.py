@@ -48,6 +48,7 @@ def result_record(task: Task, blobs: BlobStore) -> dict[str, Any]:
         "parameters": task.parameters,
         "name": task.name,
         "labels": task.labels,
+        "edited": task.edited,
         "status": status_of(task),
         "reason": reason_of(task),
         "verdict": result.verdict if result else None,

@@ -196,7 +196,9 @@ class TaskReader(TaskReadCalls):
 
     def _updates_since(self, task: Task, cursor: FollowCursor) -> TaskUpdates:
         view = self.build_view(task)
-        replica = displayed_replica(task)
+        # A cancelled run is not displayed, but its live output stays.
+        sent = (r for r in reversed(task.replicas) if r.sent_time is not None)
+        replica = displayed_replica(task) or (next(sent, None) if view.status.done else None)
         number = replica.number if replica else cursor.number
         offsets = dict(cursor.offsets) if number == cursor.number else {}
         chunks = self._next_chunks(task, replica, offsets) if replica else []

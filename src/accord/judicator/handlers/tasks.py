@@ -38,7 +38,7 @@ from accord.core.model.limits import Limits
 from accord.core.model.parameters import Axis, TableAxis, fill_template
 from accord.core.model.result import Content
 from accord.core.model.spec import Assimilation, contents_in
-from accord.core.model.task import NewTask, Scalar, Task
+from accord.core.model.task import NewTask, Scalar, Task, copy_for_retry
 from accord.core.model.volunteers import withhold_unconfirmed
 from accord.core.scheduling.activity import Backlog, PendingGroup
 from accord.core.scheduling.matching import (
@@ -230,12 +230,6 @@ def _check_duplicate_keys(new_tasks: Sequence[NewTask]) -> None:
             raise KeyReused(key=new_task.key, index=index)
 
 
-def copy_for_retry(task: Task, retry_of: TaskId) -> NewTask:
-    """Return a new task with the content of an earlier one, but without its idempotency key."""
-    fields = {f: getattr(task, f) for f in NewTask.__struct_fields__}
-    return msgspec.structs.replace(NewTask(**fields), key=None, retry_of=retry_of)
-
-
 class TaskHandler(TaskCalls):
     """Handles the remote calls for tasks."""
 
@@ -313,7 +307,7 @@ class TaskHandler(TaskCalls):
         task = self._load_done_task(task_id)
         self._submissions.check_task(Change.RETRY, task, actor)
         check_retryable(task)
-        return self._add([copy_for_retry(task, task_id)], actor)[0]
+        return self._add([copy_for_retry(task)], actor)[0]
 
     def purge(self, task_id: TaskId, actor: str = "") -> None:
         task = self._load_done_task(task_id)

@@ -12,7 +12,7 @@ import msgspec
 from pymongo import ReplaceOne
 from pymongo.client_session import ClientSession
 
-from accord.core.lifecycle.status import index_of
+from accord.core.lifecycle.status import index_of, search_text_of
 from accord.core.lifecycle.status_keys import status_key_of
 from accord.core.model.errors import Conflict, TooLarge
 from accord.core.model.ids import TaskId
@@ -71,7 +71,7 @@ def prepare_task(task: Task) -> Document:
     return {
         "_id": task.id,
         "user": task.user,
-        "name": task.name.casefold(),
+        "name": search_text_of(index.summary),
         "add_time": task.add_time,
         "labels": [encode_label(*item) for item in task.labels.items()] or None,
         "key": None if task.key is None else scoped_key(task.user, task.key),

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from accord.core.lifecycle.status import TaskIndex, index_of
+from accord.core.lifecycle.status import TaskIndex, index_of, search_text_of
 from accord.core.lifecycle.status_keys import status_key_of
 from accord.core.model.errors import Conflict
 from accord.core.model.ids import TaskId, UserName
@@ -119,7 +119,7 @@ def encode_row(task: Task, index: TaskIndex, queue_id: int | None) -> TaskRow:
         document,
         task.user,
         task.key,
-        task.name.casefold(),
+        search_text_of(index.summary),
         task.add_time,
         json_or_null(task.labels),
         index.summary.submitted_to,

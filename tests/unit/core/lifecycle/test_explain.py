@@ -180,8 +180,10 @@ def test_running_task_reports_executor_elapsed_time_and_deadline(
 ) -> None:
     phases = {0: phase} if phase else {}
     assert explanation(make_task(replicas=(make_sent_replica(),)), now=NOW + 3, phases=phases) == (
-        f"{activity} on e1, sent 3 s ago. If it does not end within 1.6 min, it is tried again."
+        f"{activity} on e1, sent 3 s ago. Its time limit is 60 s, with 30 s of CPU time."
     )
+    late = explanation(make_task(replicas=(make_sent_replica(),)), now=NOW + 70, phases=phases)
+    assert late.endswith("it is tried again.")
 
 
 def test_retried_task_reports_the_earlier_failure() -> None:

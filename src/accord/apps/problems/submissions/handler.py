@@ -35,12 +35,12 @@ from accord.core.model.languages import PRESETS, Preset
 from accord.core.model.limits import DEFAULT_COMPILE_LIMITS
 from accord.core.model.result import CaseResult, Verdict
 from accord.core.model.spec import MAX_CASES, Redundancy, Spec, Step
-from accord.core.model.task import NewTask, Task
+from accord.core.model.task import NewTask, Task, copy_for_retry
 from accord.core.model.user import name_hidden_account
 from accord.core.scheduling.toolchains import unbind
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.batches import BatchHandler
-from accord.judicator.handlers.tasks import MAX_TASKS_PER_CALL, copy_for_retry
+from accord.judicator.handlers.tasks import MAX_TASKS_PER_CALL
 
 replace = msgspec.structs.replace
 
@@ -125,7 +125,7 @@ class SubmissionHandler(SubmissionCalls):
             new_tasks = []
             for task in tasks:
                 spec = move_to_version(_reset_commands(task.spec, presets), version)
-                new_task = replace(copy_for_retry(task, task.id), spec=spec)
+                new_task = replace(copy_for_retry(task), spec=spec)
                 if self._has_files(task) and self._has_toolchains(new_task):
                     new_tasks.append(new_task)
                 else:

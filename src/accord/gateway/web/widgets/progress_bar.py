@@ -14,7 +14,7 @@ import msgspec
 
 from accord.core.lifecycle.status import FAILING_VERDICTS, OPEN_STATUSES, Status
 from accord.gateway.api.responses import BatchOut
-from accord.gateway.extension import current_extensions
+from accord.gateway.extension import is_scoring
 from accord.gateway.web.filters import status_color
 
 BAR_WIDTH = 1000
@@ -95,12 +95,6 @@ def segment_kind(status: str) -> str:
     ('unsuccessful', '')
     """
     return next((kind for kind, statuses in _STATUSES_BY_SEGMENT.items() if status in statuses), "")
-
-
-def is_scoring(labels: Mapping[str, str]) -> bool:
-    """Return whether a batch or task with these labels scores programs, so that any verdict is a result."""
-    label_sets = (required for app in current_extensions() for required in app.scoring_labels)
-    return any(required.items() <= labels.items() for required in label_sets)
 
 
 def drop_internal_labels(labels: Mapping[str, str]) -> dict[str, str]:

@@ -8,8 +8,8 @@ import pytest
 
 from accord.core.model.errors import Forbidden
 from accord.core.model.result import ErrorClass, Failure, Verdict
+from accord.core.model.task import copy_for_retry
 from accord.core.model.user import Role
-from accord.judicator.handlers.tasks import copy_for_retry
 from accord.ports.reports import FinishedReplica
 from tests.support.site import Site
 from tests.unit.apps.problems.catalog.test_api import (
@@ -97,7 +97,7 @@ def test_simultaneous_submissions_cannot_share_an_attempt(
         assert auth_site.post(SUBMISSIONS, json=PROGRAM, token=sam).status_code == 403
     submit(auth_site, sam)
     with pytest.raises(Forbidden):
-        auth_site.judicator.add([copy_for_retry(task, task.id)])
+        auth_site.judicator.add([copy_for_retry(task)])
 
 
 def test_repeating_the_request_of_the_last_attempt_returns_it(
