@@ -14,7 +14,6 @@ from werkzeug.exceptions import BadRequest
 from werkzeug.test import EnvironBuilder
 
 from accord.config import SandboxSettings
-from accord.core.grading import diff
 from accord.core.model.errors import Invalid
 from accord.core.model.user import Role
 from accord.gateway.api.intake.batch import open_table
@@ -27,7 +26,6 @@ from accord.gateway.http.parsing import (
     is_body_streamed,
     parse_json,
 )
-from accord.gateway.web.widgets.diff import compare
 from tests.support.builders import make_result
 from tests.support.clock import FakeClock
 from tests.support.site import BASE_URL, Site, open_site
@@ -212,17 +210,3 @@ def test_large_csv_is_uploaded_as_a_blob_first(wide: Site) -> None:
     response = wide.post("/api/v1/batches", json=document, token=ann)
     assert (response.status_code, (response.json or {})["total"]) == (201, 200_000)
     assert wide.post("/api/v1/batches", json=document, token=bob).status_code == 404
-
-
-def test_lines_that_are_not_shown_are_not_compared(monkeypatch: pytest.MonkeyPatch) -> None:
-    compared: list[bytes] = []
-
-    def differ(_type: str, _options: object, one: bytes, _other: bytes) -> str:
-        compared.append(one)
-        return "it differs"
-
-    monkeypatch.setattr(diff, "first_difference", differ)
-    comparison = compare("1\n" * 5000, "2\n" * 5000, "numbers")
-    assert comparison is not None
-    assert (len(comparison.rows), comparison.has_more) == (25, True)
-    assert len(compared) < 50

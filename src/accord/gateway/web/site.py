@@ -27,7 +27,7 @@ from flask import (
 )
 from werkzeug.wrappers import Response as BaseResponse
 
-from accord.core.model.errors import AccordError, AlreadyDone, Unauthenticated
+from accord.core.model.errors import AccordError, AlreadyDone, Invalid, Unauthenticated
 from accord.core.model.health import describe_health_problem
 from accord.core.model.user import Role, hash_token
 from accord.core.scheduling.executor import Executor, ExecutorState
@@ -58,7 +58,7 @@ from accord.gateway.http.status import current_members, current_problems
 from accord.gateway.http.urls import site_path
 from accord.gateway.web.filters import FILTERS
 from accord.gateway.web.menu import MenuSection, build_menu
-from accord.gateway.web.pages import batches, forms, home, run, sweep, task_list, users
+from accord.gateway.web.pages import batches, forms, home, retry, run, sweep, task_list, users
 from accord.gateway.web.pages.task import template_context as task_values
 from accord.gateway.web.widgets import images, slot_chart
 from accord.gateway.web.widgets.progress_bar import PROGRESS_FILTERS
@@ -72,7 +72,7 @@ for _name, _filter in {
     "label_status": label_status,
 }.items():
     blueprint.add_app_template_filter(_filter, _name)
-for _part in (batches, forms, images, sweep, task_list, users):
+for _part in (batches, images, retry, sweep, task_list, users):
     blueprint.register_blueprint(_part.blueprint)
 
 PageResponse = str | BaseResponse | tuple[str, int]
@@ -209,18 +209,24 @@ def send_line(task_id: str) -> PageResponse:
 @blueprint.get("/dead-letters")
 def dead_letter_groups() -> PageResponse:
     """Show the dead letters, grouped by cause."""
-    return render_template(
-        "dead_letters.html", groups=dead_letters.list_groups(None, current_caller())
-    )
+    return _render_dead_letters()
 
 
 @blueprint.post("/dead-letters/<group>/replay")
 def replay(group: str) -> PageResponse:
     """Resubmit one page of a group of failed tasks, with the limits given in the form."""
-    limits = forms.parse_limits(request.form)
-    edit = {"limits": limits} if limits else None
-    dead_letters.replay(group, edit, current_caller())
-    return redirect(url_for("web.dead_letter_groups"), 303)
+    try:
+        limits = forms.parse_limits(request.form)
+        edit = {"limits": limits} if limits else None
+        replayed = dead_letters.replay(group, edit, current_caller()).tasks
+    except Invalid as error:
+        return _render_dead_letters(error=error.message), 422
+    return _render_dead_letters(replayed=replayed)
+
+
+def _render_dead_letters(**notices: object) -> str:
+    groups = dead_letters.list_groups(None, current_caller())
+    return render_template("dead_letters.html", groups=groups, **notices)
 
 
 # -- executors -------------------------------------------------------------------------------

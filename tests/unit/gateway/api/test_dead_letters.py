@@ -94,8 +94,9 @@ def test_a_group_is_replayed_from_its_page_with_more_memory(site: Site) -> None:
     (group,) = (site.get(DEAD_LETTERS_URL).json or {})["items"]
     url = f"/dead-letters/{group['name']}/replay"
     assert site.post(url, data={"memory": "much", "wall": ""}).status_code == 422
-    assert site.post(url, data={"memory": "1024", "wall": ""}).status_code == 303
+    page = site.post(url, data={"memory": "1024MB", "wall": ""}).text
     old = site.get(task["links"]["self"]).json or {}
+    assert f'href="/tasks/{old["replayed_by"]}"' in page
     retried = site.get(f"/api/v1/tasks/{old['replayed_by']}").json or {}
     assert retried["spec"]["execute"]["limits"]["memory"] == 1 << 30
 
@@ -164,7 +165,7 @@ def test_a_task_is_changed_on_its_page_and_run_again(site: Site) -> None:
 
     page = site.get(url).text
     assert "import sys" in page
-    assert 'value="" placeholder="512"' in page
+    assert 'placeholder="512" value=""' in page
 
     same = {"source": "import sys\r\n", "stdin": "1\r\n", "args": "a\r\nb", "memory": "512"}
     wrong = site.post(url, data=same | {"source": "print(1)", "memory": "much"})

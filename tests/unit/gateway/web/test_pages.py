@@ -152,10 +152,10 @@ def test_language_is_detected_from_uploaded_files(site: Site) -> None:
     ("fields", "message"),
     [
         ({}, "Add the source"),
-        ({"source": "x", "wall": "abc"}, "wall must be a number"),
-        ({"source": "x", "wall": "-1"}, "wall must be a positive number"),
-        ({"source": "x", "wall": "nan"}, "wall must be a positive number"),
-        ({"source": "x", "memory": "1e11"}, "limits.memory must lie between"),
+        ({"source": "x", "wall": "abc"}, "is not a time"),
+        ({"source": "x", "wall": "-1"}, "is not a time"),
+        ({"source": "x", "wall": "nan"}, "is not a time"),
+        ({"source": "x", "memory": "99999G"}, "limits.memory must lie between"),
         ({"source": "x", "language": "cobol"}, "There is no language"),
         ({"files": (io.BytesIO(b"nonsense"), "x.zip")}, "not a zip file"),
         ({"files": [(io.BytesIO(b"1"), f"{d}/main.py") for d in "ab"]}, "the same name"),
@@ -269,7 +269,7 @@ def test_a_wrong_test_case_is_shown_with_its_input_and_expected_output(site: Sit
     site.executor.finish(site.executor.take(), result)
     page = site.get(f"/tasks/{task['id']}").text
     assert "<td><mark>4</mark></td><td><mark>5</mark></td>" in page
-    assert ">question</pre>" in page
+    assert ">\nquestion</pre>" in page
 
 
 def test_task_page_shows_running_state_and_timing(site: Site) -> None:

@@ -40,7 +40,7 @@ def test_form_creates_a_task_for_each_combination(site: Site) -> None:
         ({"parameters": "n=1..999999999999\nmode=a"}, "Split them"),
         ({"args": ""}, "Write {n} in its arguments"),
         ({"args": "{n}\n{m}"}, "there is no parameter m"),
-        ({"memory": "much"}, "memory must be a number"),
+        ({"memory": "much"}, "is not a size"),
     ],
     ids=range(7),
 )

@@ -40,9 +40,9 @@ from accord.gateway.api.tasks import get_task
 from accord.gateway.http.auth import current_services
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.http.fairness import run_in_thread
-from accord.gateway.web.pages.task import HighlightedFile
 from accord.gateway.web.widgets import diff
 from accord.gateway.web.widgets.highlight import highlight_lines
+from accord.gateway.web.widgets.source_files import HighlightedFile
 
 _MAX_LISTED_SUBMISSIONS = 25
 _FAILED_TESTS_PAGE_SIZE = 50
@@ -68,7 +68,7 @@ class FailedTest(msgspec.Struct, frozen=True, kw_only=True):
     result: CaseResult
     texts: dict[str, str]
     """The beginnings of its inputs and outputs, by their heading."""
-    difference: diff.SideBySideDiff | None
+    difference: diff.DiffRow | None
     """The expected and the actual value at the first difference, if the check reported both."""
 
 
@@ -232,7 +232,7 @@ def _describe_failures(task: Task, failures: list[tuple[int, CaseResult]]) -> It
         feedback = outcome.feedback
         difference = None
         if feedback and feedback.expected is not None and feedback.actual is not None:
-            difference = diff.compare(feedback.expected, feedback.actual)
+            difference = diff.make_row(1, feedback.expected, feedback.actual, differs=True)
 
         yield FailedTest(
             name=name or f"Test case {index + 1}",

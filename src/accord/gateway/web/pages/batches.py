@@ -39,6 +39,7 @@ from accord.gateway.web.widgets.images import OutputImage, list_images
 from accord.gateway.web.widgets.progress_bar import (
     FAILED_STATUS_FILTER,
 )
+from accord.gateway.web.widgets.source_files import highlight_sources
 from accord.gateway.web.widgets.throughput_chart import build_throughput_chart
 from accord.gateway.web.widgets.verdict import describe_status
 from accord.ports.judicator import TaskView
@@ -97,7 +98,7 @@ def show(batch_id: str) -> str:
     return render_cooperatively(
         "batch.html",
         batch=batch_out(view),
-        duration=batch.done - batch.created if batch.done else None,
+        duration=batch.done - batch.created - batch.idle_seconds if batch.done else None,
         expires_at=batch_expires_at(batch),
         waiting=_explain_wait(view),
         axes=[_summarize_axis(axis) for axis in batch.axes],
@@ -108,6 +109,7 @@ def show(batch_id: str) -> str:
         load_table=partial(build_task_table, batch.id, request.args.get("cursor") or None),
         reduce=_reduce_task_summary(batch),
         dependencies=build_batch_graph(view),
+        sources=highlight_sources(batch.template.spec, []) if batch.template else [],
         followers=view.dependents,
         actions=_available_actions(view),
         statuses=DISPLAY_STATUSES,

@@ -1,26 +1,25 @@
-"""Form parsing helpers, and the form for retrying a finished task with optional edits."""
+"""Reads and fills the fields that the forms for programs share."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from flask import Blueprint, Request, redirect, render_template, request, url_for
+from flask import Request
 from werkzeug.datastructures import MultiDict
-from werkzeug.wrappers import Response
 
-from accord.core.model.errors import AccordError, Invalid
+from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, language_from_files, language_from_suffix
-from accord.core.model.limits import MIB
+from accord.core.model.limits import MIB, Limits
 from accord.core.model.result import Content
-from accord.core.model.spec import type_tag
-from accord.core.model.task import Task
+from accord.core.model.task import NewTask, Task
+from accord.core.model.units import parse_duration, parse_size
 from accord.gateway.api.intake.contents import FilePart
 from accord.gateway.api.intake.uploads import file_to_field_value, read_upload_path
 from accord.gateway.api.languages import find_language
 from accord.gateway.api.responses import read_content
-from accord.gateway.api.tasks import get_task_for_update, retry_task
 from accord.gateway.http.auth import current_services
-from accord.gateway.http.errors import STATUS_BY_CODE
+
+MAX_EDITABLE_BYTES = 256 << 10
 
 
 def normalize_newlines(text: str) -> str:
@@ -75,10 +74,15 @@ def parse_arguments(form: MultiDict[str, str]) -> list[str]:
 
 
 def parse_limits(form: MultiDict[str, str]) -> dict[str, float]:
-    """Return the form's limits in seconds and bytes. The form has memory in MiB. Raises Invalid."""
-    limits = {name: parse_number(form[name], name) for name in ("wall", "cpu") if form.get(name)}
-    if form.get("memory"):
-        limits["memory"] = int(parse_number(form["memory"], "memory") * MIB)
+    """Return the form's limits in seconds and bytes. Memory without a unit is in MiB. Raises Invalid."""
+    limits: dict[str, float] = {}
+    for name in ("wall", "cpu", "memory"):
+        if text := form.get(name, "").strip():
+            try:
+                is_size = name == "memory"
+                limits[name] = int(parse_size(text, "M") * MIB) if is_size else parse_duration(text)
+            except ValueError as error:
+                raise Invalid(f"{name}: {error}", field=name) from error
     return limits
 
 
@@ -101,108 +105,37 @@ def parse_number(text: str, field: str) -> float:
     return value
 
 
-MAX_EDITABLE_BYTES = 256 << 10
-
-blueprint = Blueprint("retry", __name__)
-
-
-@blueprint.get("/tasks/<task_id>/retry")
-def form(task_id: str) -> str:
-    """Show the retry form, prefilled from the task."""
-    task = get_task_for_update(task_id).task
-    return _render_form(task, _form_values(task), None)
-
-
-@blueprint.post("/tasks/<task_id>/retry")
-def submit(task_id: str) -> Response | tuple[str, int]:
-    """Create the retry and redirect to it, or show the form with the error. An empty form retries
-    unchanged.
-    """
-    view = get_task_for_update(task_id)
-    if not request.form:
-        return _redirect_to_task(retry_task(view, None))
-    original = _form_values(view.task)
-    try:
-        new_task = retry_task(view, _parse_edits(view.task, original, request.form))
-    except AccordError as error:
-        status = STATUS_BY_CODE.get(error.code, 500)
-        return _render_form(view.task, original | request.form.to_dict(), error.message), status
-    return _redirect_to_task(new_task)
-
-
-def _redirect_to_task(task: Task) -> Response:
-    return redirect(url_for("web.task", task_id=task.id), 303)
-
-
-def _render_form(task: Task, values: dict[str, str], error: str | None) -> str:
-    limits = _format_limits(task)
-    return render_template("retry.html", task=task, values=values, limits=limits, error=error)
-
-
-def _format_limits(task: Task) -> dict[str, str]:
-    limits = task.spec.execute.limits
-    return {
-        "wall": f"{limits.wall:g}",
-        "cpu": f"{limits.cpu:g}",
-        "memory": f"{limits.memory / MIB:g}",
-    }
-
-
-def _form_values(task: Task) -> dict[str, str]:
-    """Return the form's initial values, omitting content that is binary or too large to edit."""
-    step = task.spec.execute
-    files = task.spec.source.files if task.spec.source else {}
-    texts = {
-        "source": _editable_text(next(iter(files.values()))) if len(files) == 1 else None,
-        "stdin": _editable_text(step.stdin) if step.stdin else "",
-        "args": None if any("\n" in arg or not arg for arg in step.args) else "\n".join(step.args),
-    }
-    if (expected := task.spec.expected) and expected.text and type_tag(expected) != "program":
-        texts["expected"] = _editable_text(expected.text)
-    editable = {name: text for name, text in texts.items() if text is not None}
-    # A default is only a placeholder, because it may change with the other limits.
-    return editable | {
-        name: value if task.explicit is None or f"limits.{name}" in task.explicit.paths else ""
-        for name, value in _format_limits(task).items()
-    }
-
-
-def _editable_text(content: Content) -> str | None:
+def read_editable_text(content: Content | None) -> str | None:
+    """Return a content for a text field, or None if it is binary or too large. No content is empty."""
+    if content is None:
+        return ""
     if content.size > MAX_EDITABLE_BYTES:
         return None
     try:
-        text = read_content(current_services().judicator, content, 0, MAX_EDITABLE_BYTES).decode(
-            "utf-8"
-        )
+        text = read_content(current_services().judicator, content, 0, MAX_EDITABLE_BYTES).decode()
     except UnicodeDecodeError:
         return None
     return None if "\r" in text or "\0" in text else text  # a form would alter these
 
 
-def _parse_edits(
-    task: Task, original: dict[str, str], submitted: MultiDict[str, str]
-) -> dict[str, Any] | None:
-    """Return the changes that the form makes to a task, or None. Raises Invalid."""
-    changed = {
-        name
-        for name in original
-        if name in submitted and normalize_newlines(submitted[name]) != original[name]
-    }
+def format_limits(limits: Limits) -> dict[str, str]:
+    """Return the limits that forms have, in seconds and MiB."""
+    values = {"wall": limits.wall, "cpu": limits.cpu, "memory": limits.memory / MIB}
+    return {name: f"{value:.12g}" for name, value in values.items()}
 
-    edits: dict[str, Any] = {
-        name: normalize_newlines(submitted[name]) for name in changed & {"source", "stdin"}
-    }
-    if "args" in changed:
-        edits["args"] = parse_arguments(submitted)
-    if limits := parse_limits(MultiDict((name, submitted[name]) for name in changed)):
-        edits["limits"] = limits
 
-    if "expected" in changed and task.spec.expected:
-        expected = task.spec.expected  # keep the original comparison settings
-        fields = {name: getattr(expected, name) for name in expected.__struct_fields__}
-        edits["expected"] = {
-            **fields,
-            "type": type_tag(expected),
-            "text": normalize_newlines(submitted["expected"]),
-        }
-    return edits or None
+def describe_program(task: Task | NewTask) -> dict[str, str]:
+    """Return a task's source, input, arguments and limits for a form, without those that it cannot hold."""
+    step = task.spec.execute
+    files = task.spec.source.files if task.spec.source else {}
+    texts = {
+        "source": read_editable_text(next(iter(files.values()))) if len(files) == 1 else None,
+        "stdin": read_editable_text(step.stdin),
+        "args": None if any("\n" in arg or not arg for arg in step.args) else "\n".join(step.args),
+    }
+    # A default is only a placeholder, because it may change with the other limits.
+    limits = {
+        name: value if task.explicit is None or f"limits.{name}" in task.explicit.paths else ""
+        for name, value in format_limits(step.limits).items()
+    }
+    return {name: text for name, text in texts.items() if text is not None} | limits

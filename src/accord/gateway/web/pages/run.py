@@ -14,6 +14,7 @@ from werkzeug.wrappers import Response
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.spec import Comparator, ExpectedOutput, shorthand_types
+from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.gateway.api.languages import current_installations, find_language
 from accord.gateway.api.tasks import submit_task
@@ -49,11 +50,13 @@ class CaseRow(NamedTuple):
     stdin: str
     expected: str
     points: str
+    name: str = ""
+    """The name of a retried task's test case. Its field is hidden."""
 
 
 def show_form() -> str:
     """Show the form for a new task."""
-    return _render_form(MultiDict(), None)
+    return render_form(MultiDict(), None)
 
 
 def create_task() -> Response | tuple[str, int]:
@@ -65,11 +68,12 @@ def create_task() -> Response | tuple[str, int]:
         document = _parse_submission(request.form, program.get("language")) | program
         task = submit_task(caller, document, lax=True)
     except AccordError as error:
-        return _render_form(request.form, error.message), STATUS_BY_CODE.get(error.code, 500)
+        return render_form(request.form, error.message), STATUS_BY_CODE.get(error.code, 500)
     return redirect(url_for("web.task", task_id=task.id), 303)
 
 
-def _render_form(values: MultiDict[str, str], error: str | None) -> str:
+def render_form(values: MultiDict[str, str], error: str | None, retried: Task | None = None) -> str:
+    """Render the form. For a retry, it has only the fields that ``values`` has."""
     user = current_caller().user
     services = current_services()
     return render_template(
@@ -77,9 +81,12 @@ def _render_form(values: MultiDict[str, str], error: str | None) -> str:
         languages=list_language_options(),
         environments=services.judicator.environments(user).all,
         values=values,
-        case_rows=_case_rows(values),
+        case_rows=list_case_rows(values),
         error=error,
-        defaults=DEFAULT_EXECUTE_LIMITS,
+        retried=retried,
+        limits=forms.format_limits(
+            retried.spec.execute.limits if retried else DEFAULT_EXECUTE_LIMITS
+        ),
         caps=services.settings.caps,
         samples={name: preset.sample for name, preset in current_installations().presets.items()},
         comparators=_comparison_choices(Comparator),
@@ -113,7 +120,9 @@ def _parse_submission(form: MultiDict[str, str], language: str | None) -> dict[s
         "outputs": _split_words(form, "outputs", "Output files"),
         "limits": forms.parse_limits(form),
     }
-    return submission | _parse_redundancy(form) | _parse_checks(form)
+    # As with accord run, a program that is judged keeps its buffers, which are faster.
+    checks = parse_checks(form) or {"live": True}
+    return submission | _parse_redundancy(form) | checks
 
 
 def _split_words(form: MultiDict[str, str], field: str, label: str) -> list[str]:
@@ -139,26 +148,26 @@ def _parse_variables(form: MultiDict[str, str]) -> dict[str, str]:
     return variables
 
 
-def _case_rows(form: MultiDict[str, str]) -> list[CaseRow]:
+def list_case_rows(form: MultiDict[str, str]) -> list[CaseRow]:
     """Return the rows of the test case table that are not blank."""
     columns = (form.getlist(f"case_{name}") for name in CaseRow._fields)
-    return [CaseRow(*row) for row in zip_longest(*columns, fillvalue="") if any(row)]
+    rows = (
+        CaseRow(*map(forms.normalize_newlines, row)) for row in zip_longest(*columns, fillvalue="")
+    )
+    return [row for row in rows if row.stdin or row.expected or row.points]
 
 
 def _parse_case(row: CaseRow, number: int) -> dict[str, Any]:
-    texts = {"stdin": row.stdin, "expected": row.expected}
-    case: dict[str, Any] = {
-        name: forms.normalize_newlines(text) for name, text in texts.items() if text
-    }
+    case: dict[str, Any] = {name: text for name, text in row._asdict().items() if text}
     if row.points:
         case["points"] = forms.parse_number(row.points, f"The points of test case {number}")
     return case
 
 
-def _parse_checks(form: MultiDict[str, str]) -> dict[str, Any]:
+def parse_checks(form: MultiDict[str, str]) -> dict[str, Any]:
     """Return the form's test cases and output checks."""
     checks: dict[str, Any] = {}
-    rows = _case_rows(form)
+    rows = list_case_rows(form)
     if rows:
         checks["cases"] = [_parse_case(row, number) for number, row in enumerate(rows, 1)]
     if form.get("expected") or any(row.expected for row in rows):

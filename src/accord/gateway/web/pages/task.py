@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from functools import partial
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
-from markupsafe import Markup
 
-from accord.core.grading.checks import Check
 from accord.core.lifecycle.status import (
     Reason,
     displayed_replica,
@@ -17,38 +14,28 @@ from accord.core.lifecycle.status import (
     reason_of,
     result_of,
 )
-from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.replica import Outcome, Replica, Validity
 from accord.core.model.result import CaseResult, Content, Result, StepResult, Verdict
-from accord.core.model.spec import Case, type_tag
 from accord.core.model.task import Task, quorum_of
 from accord.gateway.api.responses import (
     TaskOut,
-    load_case_pack,
     load_cases,
-    read_content,
     read_text_preview,
     task_out,
 )
 from accord.gateway.api.tasks import explain_task
 from accord.gateway.http.auth import current_services
-from accord.gateway.http.fairness import run_in_thread
 from accord.gateway.web.widgets import diff
 from accord.gateway.web.widgets.calls import read_calls
 from accord.gateway.web.widgets.dependency_graph import build_graph
 from accord.gateway.web.widgets.diff import SideBySideDiff
 from accord.gateway.web.widgets.error_locations import Location, find_locations, split_at_locations
-from accord.gateway.web.widgets.highlight import highlight_lines
 from accord.gateway.web.widgets.images import list_images
+from accord.gateway.web.widgets.judged_runs import describe_runs, list_unchecked_cases
+from accord.gateway.web.widgets.source_files import MAX_SOURCE_FILES, highlight_sources
 from accord.gateway.web.widgets.timeline import build_timeline
 from accord.gateway.web.widgets.verdict import describe_result, describe_status
 from accord.ports.judicator import TaskView
-
-_MAX_SOURCE_FILES = 5
-_MAX_CASE_DIFFS = 10
-_MAX_DIFF_BYTES = 16 << 10
-"""The most bytes of each test case's output that are compared in a diff."""
-_MAX_STDIN_PREVIEW_BYTES = 1 << 10
 
 
 def template_context(view: TaskView) -> dict[str, Any]:
@@ -72,10 +59,12 @@ def template_context(view: TaskView) -> dict[str, Any]:
         "calls": read_calls(task),
         "images": list_images(task),
         "agreement": _summarize_agreement(task),
-        "sources": _source_files(task, errors),
+        "sources": highlight_sources(task.spec, errors),
         "dependencies": build_graph(task.spec.after),
         "usages": _resource_usages(task),
-        "differences": _find_differences(task),
+        "runs": describe_runs(task),
+        "unchecked": list_unchecked_cases(task),
+        "edited": task.edited,
         "disagreement": _replica_diff(task),
         "timeline": build_timeline(task, view.phases, services.clock.now()),
     }
@@ -92,34 +81,9 @@ def _live_output(view: TaskView) -> str:
 # -- the source ------------------------------------------------------------------------------
 
 
-class HighlightedFile(msgspec.Struct, frozen=True, kw_only=True):
-    """A syntax-highlighted source file."""
-
-    name: str
-    lines: list[Markup]
-    error_lines: frozenset[int]
-    """Line numbers mentioned by an exception or a compiler error."""
-
-
-def _source_files(task: Task, errors: list[Location]) -> list[HighlightedFile]:
-    files = task.spec.source.files if task.spec.source else {}
-    source_files = []
-    for name, content in list(files.items())[:_MAX_SOURCE_FILES]:
-        text, _, problem = read_text_preview(current_services().judicator, content)
-        text = f"(This file is {problem}.)" if problem else text
-        if text and "\0" not in text:
-            error_lines = frozenset(error.line for error in errors if error.file == name)
-            source_files.append(
-                HighlightedFile(
-                    name=name, lines=highlight_lines(name, text), error_lines=error_lines
-                )
-            )
-    return source_files
-
-
 def _find_error_locations(task: Task, shown: TaskOut) -> dict[str, list[Location]]:
     """Return the references to the displayed source files in each stream of messages."""
-    files = list(task.spec.source.files if task.spec.source else ())[:_MAX_SOURCE_FILES]
+    files = list(task.spec.source.files if task.spec.source else ())[:MAX_SOURCE_FILES]
     failed_by_stream = {
         "compile_stderr": shown.verdict == Verdict.COMPILE_ERROR,
         "compile_stdout": shown.verdict == Verdict.COMPILE_ERROR,
@@ -202,81 +166,6 @@ def _get_or_none(items: list[Any], index: int) -> Any:
 # -- differences -----------------------------------------------------------------------------
 
 
-def _find_differences(task: Task) -> dict[int, SideBySideDiff]:
-    try:
-        return dict(_output_diffs(task))
-    except (NotFound, Corrupt):  # a diff would show the file as empty
-        return {}
-
-
-def _output_diffs(task: Task) -> Iterator[tuple[int, SideBySideDiff]]:
-    """Yield diffs of expected and actual output, with the 1-based test case number (0 if there are no
-    cases).
-    """
-    result = result_of(task)
-    expected = task.spec.expected
-    if result is None or result.execute is None or result.verdict is not Verdict.WRONG_ANSWER:
-        return
-    if expected is not None and (expected.file or type_tag(expected) == "program"):
-        return
-
-    rule = (type_tag(expected), Check(config=expected).options) if expected else ("lines", {})
-    stdout = result.execute.stdout
-    if not result.cases and expected and expected.text:
-        comparison = _compare_in_thread(
-            _read_text(expected.text, 0, _MAX_DIFF_BYTES),
-            _read_text(stdout, 0, _MAX_DIFF_BYTES),
-            *rule,
-        )
-        if comparison:
-            yield 0, comparison
-
-    for index, case, case_result in _wrong_answer_cases(task, result):
-        begin, end = case_result.stdout
-        text = _read_text(stdout, begin, min(end - begin, _MAX_DIFF_BYTES))
-        if case.expected and (
-            comparison := _compare_in_thread(
-                _read_case_text(task, case.expected, _MAX_DIFF_BYTES), text, *rule
-            )
-        ):
-            stdin_preview = ""
-            if case.stdin:
-                stdin_preview = _read_case_text(task, case.stdin, _MAX_STDIN_PREVIEW_BYTES)
-            elif task.spec.execute.stdin:
-                stdin_preview = _read_text(task.spec.execute.stdin, 0, _MAX_STDIN_PREVIEW_BYTES)
-            yield index + 1, msgspec.structs.replace(comparison, stdin=stdin_preview)
-
-
-def _compare_in_thread(*texts: Any, **titles: Any) -> SideBySideDiff | None:
-    """Diff two strings in a thread: it can take a second, and must not block other requests."""
-    return run_in_thread(partial(diff.compare, *texts, **titles))
-
-
-def _wrong_answer_cases(task: Task, result: Result) -> list[tuple[int, Case, CaseResult]]:
-    """Return the first wrong-answer test cases whose expected output the user may see."""
-    cases = load_cases(task.spec, current_services().judicator)
-    case_results = [(_case_index(case, n), case) for n, case in enumerate(result.cases)]
-    wrong = [(index, case) for index, case in case_results if case.verdict is Verdict.WRONG_ANSWER]
-    return [
-        (index, cases[index], case) for index, case in wrong[:_MAX_CASE_DIFFS] if index < len(cases)
-    ]
-
-
-def _read_case_text(task: Task, content: Content, size: int) -> str:
-    """Read the start of a test case's file, which may be inside the blob that bundles the task's test
-    cases.
-    """
-    pack = load_case_pack(task.spec, current_services().judicator)
-    if pack is None:
-        return _read_text(content, 0, size)
-    return pack.read_range(content, 0, size).decode("utf-8", "replace")
-
-
-def _read_text(content: Content, start: int, size: int) -> str:
-    data = read_content(current_services().judicator, content, start, size) if size else b""
-    return data.decode("utf-8", "replace")
-
-
 def _replica_diff(task: Task) -> SideBySideDiff | None:
     """Return a diff of the outputs of two replicas that disagree, if any."""
     replicas = [r for r in task.replicas if r.result and r.result.execute]
@@ -297,7 +186,9 @@ def _replica_diff(task: Task) -> SideBySideDiff | None:
         f"Replica {r.number}{(r.executor and f' on {r.executor}') or ''}"
         for r in (reference, other)
     ]
-    return _compare_in_thread(texts[0], texts[1], titles=(titles[0], titles[1]))
+    left, right = (str(text).encode() for text in texts)
+    feedback = diff.find_difference("exact", {}, left, right)
+    return diff.build_table([left], [right], "exact", {}, feedback, titles) if feedback else None
 
 
 def _stdout_of(replica: Replica) -> Content:

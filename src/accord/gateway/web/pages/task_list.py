@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 from urllib.parse import urlencode
@@ -10,8 +10,11 @@ from urllib.parse import urlencode
 from flask import Blueprint, Response, render_template, request, url_for
 from msgspec.structs import replace
 
+from accord.core.lifecycle.admission import is_unfilled_template
+from accord.core.lifecycle.batch import RETRYABLE_STATUSES
 from accord.core.lifecycle.status import (
     DISPLAY_STATUSES,
+    FAILING_VERDICTS,
     MAX_EXACT_TOTAL,
     OPEN_STATUSES,
     Status,
@@ -22,12 +25,13 @@ from accord.core.lifecycle.status import (
 from accord.core.model.errors import AlreadyDone, Invalid, NotFound
 from accord.core.model.result import Verdict
 from accord.gateway.api.responses import SummaryOut
-from accord.gateway.api.tasks import ListQuery, get_task_for_update, retry_task, to_task_query
+from accord.gateway.api.tasks import ListQuery, get_task_for_update, retry_tasks, to_task_query
+from accord.gateway.extension import is_scoring
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.fairness import render_cooperatively, yield_to_others
 from accord.gateway.http.parsing import parse_timestamp
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
-from accord.gateway.web.widgets.progress_bar import DONE_STATUSES, FAILED_STATUS_FILTER, is_scoring
+from accord.gateway.web.widgets.progress_bar import DONE_STATUSES, FAILED_STATUS_FILTER
 from accord.gateway.web.widgets.scatter_plot import build_scatter_plot
 from accord.system.clock import format_timestamp
 
@@ -150,37 +154,47 @@ def apply_bulk_action() -> str:
     if action not in {"cancel", "retry"}:
         raise Invalid("action_name must be cancel or retry.", field="action_name")
     query = _bulk_query()
-    eligible_statuses = tuple(
-        status
-        for status in query.status or Status
-        if (status in OPEN_STATUSES) == (action == "cancel")
-    )
+    eligible = OPEN_STATUSES if action == "cancel" else {*RETRYABLE_STATUSES, *FAILING_VERDICTS}
+    statuses = tuple(status for status in query.status or Status if status in eligible)
     page = TaskPage(items=(), total=0)
-    if eligible_statuses:
-        page = current_services().judicator.search(replace(query, status=eligible_statuses))
+    if statuses:
+        page = current_services().judicator.search(replace(query, status=statuses))
+
+    count = sum(map(_cancel, page.items)) if action == "cancel" else _retry(page.items)
     return render_template(
         "changed.html",
         action=action,
-        count=request.form.get("count", 0, type=int) + sum(map(_cancel_or_retry, page.items)),
+        count=request.form.get("count", 0, type=int) + count,
         next=_list_url(cursor=page.next) if page.next else None,
         back=_list_url(),
     )
 
 
-def _cancel_or_retry(task: TaskSummary) -> bool:
-    """Retry a task if it is done, otherwise cancel it. Return whether that succeeded."""
+def _cancel(task: TaskSummary) -> bool:
+    """Cancel a task, and return whether that succeeded."""
     yield_to_others()
-    if task.status.done and task.problem:  # a retry would count as another attempt at the problem
-        return False
-    if task.status.done and is_scoring(task.labels):  # a retry would not change the score
-        return False
     with suppress(AlreadyDone, NotFound):  # the task ended or was deleted meanwhile
-        if task.status.done:
-            retry_task(get_task_for_update(task.id), None)
-        else:
-            current_services().judicator.cancel(task.id, current_caller().user)
+        current_services().judicator.cancel(task.id, current_caller().user)
         return True
     return False
+
+
+def _retry(tasks: Sequence[TaskSummary]) -> int:
+    """Retry those of these unsuccessful tasks that have no retry yet, and return their number."""
+    views = []
+    for task in tasks:
+        yield_to_others()
+        # A retry would use another attempt at a problem, and would not change a grader's score.
+        if not (task.problem or is_scoring(task.labels)):
+            with suppress(NotFound):  # the task was deleted meanwhile
+                views.append(get_task_for_update(task.id))
+
+    due = [
+        view
+        for view in views
+        if not (view.task.retried_by or view.task.replayed_by or is_unfilled_template(view.task))
+    ]
+    return len(retry_tasks(due, None))
 
 
 @blueprint.get("/tasks.jsonl")

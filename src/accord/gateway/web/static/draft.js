@@ -3,6 +3,7 @@
 const FIELDS = "textarea[name], select[name], input[name]:not([type=file], [type=hidden], [type=password]), [name^=shown-]";
 const { user } = document.body.dataset;
 const KEY = `accord draft ${user ?? ""} ${window.location.pathname}`;
+const RUN_KEY = `accord run ${user ?? ""} ${window.location.pathname}`;
 const UNSENT_KEY = "accord unsent form";
 
 // People who sign in may share a computer, so their drafts end with the tab.
@@ -27,7 +28,9 @@ function read(form) {
   return draft;
 }
 
-const save = (form) => storage().setItem(KEY, JSON.stringify(read(form)));
+// A page's forms that start from different contents name those in data-draft.
+const keyOf = (form) => `${KEY} ${form.dataset.draft}`.trim();
+const save = (form) => storage().setItem(keyOf(form), JSON.stringify(read(form)));
 
 // The storage may be full or disabled. The form works without it.
 function attempt(action) {
@@ -40,9 +43,19 @@ function attempt(action) {
 
 // Restores the form's draft, and saves it after each change.
 export function keepDraft(form) {
-  attempt(() => restore(form, JSON.parse(storage().getItem(KEY)) ?? {}));
+  attempt(() => restore(form, JSON.parse(storage().getItem(keyOf(form))) ?? {}));
   for (const type of ["input", "change"]) form.addEventListener(type, () => attempt(() => save(form)));
-  form.addEventListener("reset", (event) => event.target === form && setTimeout(() => attempt(() => storage().removeItem(KEY))));
+  form.addEventListener("reset", (event) => event.target === form && setTimeout(() => attempt(() => storage().removeItem(keyOf(form)))));
+}
+
+// Remembers the URL that cancels this page's latest run, also across a reload, and returns the previous one.
+let latestRun = null;
+attempt(() => (latestRun = sessionStorage.getItem(RUN_KEY)));
+export function swapLatestRun(url) {
+  const previous = latestRun;
+  latestRun = url;
+  attempt(() => (url ? sessionStorage.setItem(RUN_KEY, url) : sessionStorage.removeItem(RUN_KEY)));
+  return previous;
 }
 
 // Forms with the same action differ in their hidden fields, such as the user whom they change.

@@ -1,6 +1,6 @@
 // Turns a program form into an editor, and shows the result on the same page.
 import { parsePage, refresh } from "./site.js";
-import { keepDraft, keepUnsent } from "./draft.js";
+import { keepDraft, keepUnsent, swapLatestRun } from "./draft.js";
 import { follow } from "./task.js";
 
 const MAX_EDITABLE_BYTES = 256 << 10; // larger files are uploaded instead of opened in the editor
@@ -12,7 +12,8 @@ const files = form.querySelector("#files");
 const selection = form.querySelector("#chosen");
 const options = [...(language?.options ?? [])];
 const samples = options.map((option) => option.dataset.sample).filter(Boolean);
-let eventSource = null;
+let stopFollowing = null;
+let isSending = false;
 let ranEditorText = false; // false if uploaded files ran instead
 
 // The fallback if the editor is not built: the plain textarea.
@@ -47,11 +48,11 @@ language?.addEventListener("change", () => {
 
 // The event comes before the fields are reset. Writing to the editor keeps its undo history.
 form.addEventListener("reset", (event) => {
-  if (event.target !== form) return; // the result's form for live input
+  if (event.target !== form || !area) return; // the result's form for live input
   editor.write(area.defaultValue);
   editor.mark([]);
-  editor.speak(options.find((option) => option.defaultSelected)?.value);
-  selection.textContent = "";
+  editor.speak(options.find((option) => option.defaultSelected)?.value ?? form.dataset.language);
+  selection?.replaceChildren();
 });
 
 // -- files ----------------------------------------------------------------------------------
@@ -155,12 +156,21 @@ function showResult(result, url) {
   share.hidden = false;
   share.href = url;
   if (!result.dataset.events) return;
-  eventSource = follow(result, (page) => replaceResult(page.getElementById("result"), url));
+  swapLatestRun(result.querySelector("#outcome form")?.getAttribute("action"));
+  stopFollowing = follow(result, (page) => replaceResult(page.getElementById("result"), url));
+}
+
+// An endless loop would keep its slot, and the corrected program would wait for it.
+async function cancelEarlierRun() {
+  const url = swapLatestRun(null);
+  if (url) await fetch(url, { method: "POST", redirect: "manual" });
 }
 
 async function run(event) {
   event.preventDefault();
-  eventSource?.close();
+  if (isSending) return;
+  isSending = true;
+  stopFollowing?.();
   showMessage("Sending …", "status");
   document.getElementById("share").hidden = true;
   editor.mark([]);
@@ -168,6 +178,7 @@ async function run(event) {
   const button = event.submitter ?? form.querySelector("button.btn-primary");
   button.disabled = true;
   try {
+    await cancelEarlierRun();
     const target = event.submitter?.getAttribute("formaction") ?? form.action;
     const response = await fetch(target, { method: "POST", headers: { Accept: "text/html" }, body: new FormData(form) });
     const page = parsePage(await response.text());
@@ -188,6 +199,7 @@ async function run(event) {
     showMessage(UNCONFIRMED, "alert");
   } finally {
     button.disabled = false;
+    isSending = false;
   }
 }
 

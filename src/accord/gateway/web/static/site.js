@@ -31,9 +31,9 @@ function makeTablesFocusable() {
 }
 
 // Fetches and parses a page. Returns null on an error or a redirect.
-export async function fetchPage(url) {
+export async function fetchPage(url, timeoutMs = FETCH_TIMEOUT_MS) {
   try {
-    const response = await fetch(url, { signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) });
+    const response = await fetch(url, { signal: AbortSignal.timeout(timeoutMs) });
     return response.ok && !response.redirected ? parsePage(await response.text()) : null;
   } catch {
     return null;

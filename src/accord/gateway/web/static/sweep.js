@@ -1,10 +1,10 @@
 // Adds the editor to the sweep form.
+import { keepDraft } from "./draft.js";
+
 const form = document.querySelector("form.sweep");
 const button = form.querySelector("button.btn-primary");
 
-// A double click must not start two batches.
-form.addEventListener("submit", () => (button.disabled = true));
-window.addEventListener("pageshow", () => (button.disabled = false));
+keepDraft(form);
 form.addEventListener("keydown", (event) => {
   if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) button.click();
 });

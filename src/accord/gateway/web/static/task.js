@@ -2,6 +2,8 @@
 import { fetchPage, parsePage, refresh, reloadWhenServed } from "./site.js";
 
 const MAX_OUTPUT_CHARS = 200000; // the download has the full output
+const STATUS_INTERVAL_MS = 5000;
+const SERVER_GONE = "The server does not respond, so this status may be out of date. Retrying.";
 
 function chunkBytes(chunk) {
   if (chunk.text !== undefined) return new TextEncoder().encode(chunk.text);
@@ -34,24 +36,42 @@ async function post(url, body) {
 }
 
 // Follows the task shown in the 'result' element, and calls 'onDone' with its final page.
+// Returns a function that stops this.
 export function follow(result, onDone) {
   const { events, page: url } = result.dataset;
   const pane = result.querySelector("#live-output");
   const streams = new Map(); // decoding state per stream of the newest replica
   let newestReplica = -1;
   let latestRequest = 0; // responses to older requests are ignored
+  let isStopped = false;
+
+  async function fetchStatus() {
+    const page = await fetchPage(url, 2 * STATUS_INTERVAL_MS);
+    Object.assign(result.querySelector("#server-gone"), { hidden: Boolean(page), textContent: page ? "" : SERVER_GONE });
+    return page;
+  }
 
   async function refreshStatus() {
     latestRequest += 1;
     const request = latestRequest;
-    const page = await fetchPage(url);
+    const page = await fetchStatus();
     if (page && request === latestRequest && source.readyState !== EventSource.CLOSED) refresh(page);
   }
 
-  async function finish() {
+  // An event stream does not notice a server that has only fallen silent.
+  const timer = setInterval(() => document.hidden || refreshStatus(), STATUS_INTERVAL_MS);
+
+  function close() {
     source.close();
+    clearInterval(timer);
+  }
+
+  async function finish() {
+    close();
     const page = await fetchPage(url);
+    if (isStopped) return;
     if (!page) {
+      fetchStatus();
       setTimeout(finish, 1000);
       return;
     }
@@ -105,8 +125,12 @@ export function follow(result, onDone) {
   source.addEventListener("error", () => {
     // EventSource does not reconnect after a response that is not a stream, such as a 503 during startup.
     if (source.readyState === EventSource.CLOSED) reloadWhenServed();
+    refreshStatus();
   });
-  return source;
+  return () => {
+    isStopped = true;
+    close();
+  };
 }
 
 const result = document.getElementById("result");

@@ -1,30 +1,33 @@
-"""A side-by-side diff of an output against the expected output or that of another run of the task.
+"""A table of two outputs around the difference that their comparison has found.
 
-Lines are compared by position, as in grading, so this takes linear time.
+Its rows are what the comparison counts: lines or words. The outputs are read once, a chunk at a time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from itertools import islice, zip_longest
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import dropwhile, zip_longest
 from typing import Any
 
 import msgspec
 
 from accord.core.grading import diff
+from accord.core.model.result import Feedback
 
-_CONTEXT_LINES = 3
-"""The number of lines that are shown before the first difference."""
-_MAX_ROWS = 25
+_CONTEXT_ROWS = 5
+"""The number of rows that are shown before the first difference, and after it."""
+_MAX_ITEM_BYTES = 4096
+"""No more of a line or word is kept."""
 _MAX_LINE_CHARS = 400
-_TOKEN_BASED_TYPES = ("tokens", "numbers", "kattis")
+_LOCATION_PATTERN = re.compile(r"(line|word) ([1-9]\d{0,15})")
 
 LineParts = tuple[str, str, str]
 """A line split into common prefix, differing middle and common suffix."""
 
 
 class DiffRow(msgspec.Struct, frozen=True, kw_only=True):
-    """One line of both sides. A side is None if it has no such line."""
+    """One line or word of both sides. A side is None if it has ended."""
 
     number: int
     left: LineParts | None
@@ -33,95 +36,114 @@ class DiffRow(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SideBySideDiff(msgspec.Struct, frozen=True, kw_only=True):
-    """The lines around the first difference."""
+    """The rows around the first difference."""
 
     rows: tuple[DiffRow, ...]
-    left_title: str
-    right_title: str
-    skipped_lines: int
-    """The number of lines omitted before the first row."""
-    has_more: bool
-    stdin: str = ""
-    """The test case's input, if the task has test cases."""
+    unit: str
+    """``line`` or ``word``."""
+    titles: Sequence[str]
+    is_partial: bool
 
 
-def compare(
-    expected: str,
-    actual: str,
-    type_: str = "exact",
-    options: Mapping[str, Any] | None = None,
-    titles: tuple[str, str] = ("Expected", "Actual"),
+def find_difference(
+    type_: str, options: Mapping[str, Any], expected: bytes, actual: bytes
+) -> Feedback | None:
+    """Compare two outputs with a type of ``core.grading.diff``, for a result that lacks its feedback."""
+    difference = (
+        None if type_ == "json" else diff.first_difference(type_, options, expected, actual)
+    )
+    return Feedback(check=type_, **difference) if difference else None
+
+
+def build_table(
+    expected: Iterable[bytes],
+    actual: Iterable[bytes],
+    type_: str,
+    options: Mapping[str, Any],
+    feedback: Feedback,
+    titles: Sequence[str] = ("Expected", "Actual"),
 ) -> SideBySideDiff | None:
-    r"""Diff two strings with a comparison type of ``core.grading.diff``. Return None if no line differs.
+    r"""Return the table for two outputs in chunks, or None unless the feedback names a line or a word.
 
-    >>> compare("1\n2\n", "1\n3\n", "lines").rows[1]
+    >>> feedback = Feedback(check="lines", message="", location="line 2")
+    >>> build_table([b"1\n2\n"], [b"1 \n3\n"], "lines", {}, feedback).rows[1]
     DiffRow(number=2, left=('', '2', ''), right=('', '3', ''), differs=True)
-    >>> compare("1 2\n3", "1\n2 3", "tokens")
     """
-    right = _reflow_to_match(expected, actual) if type_ in _TOKEN_BASED_TYPES else actual
-    lines_match = _line_matcher(type_, options or {})
-    pairs = enumerate(
-        zip_longest(_split_lines(expected, type_), _split_lines(right, type_)), start=1
-    )
-
-    scanned = []
-    first_diff = None
-    for number, (left_line, right_line) in pairs:
-        scanned.append((number, left_line, right_line, not lines_match(left_line, right_line)))
-        if first_diff is None and scanned[-1][3]:
-            first_diff = len(scanned) - 1
-        # The rest is not shown.
-        if first_diff is not None and len(scanned) > first_diff + _MAX_ROWS:
-            break
-    if first_diff is None:
+    location = _LOCATION_PATTERN.fullmatch(feedback.location)
+    if location is None:
         return None
+    unit = location[1]
+    target = int(location[2])
 
-    begin = max(0, first_diff - _CONTEXT_LINES)
-    rows = tuple(_make_row(*row) for row in scanned[begin : begin + _MAX_ROWS])
-    has_more = begin + len(rows) < len(scanned)
-    return SideBySideDiff(
-        rows=rows,
-        left_title=titles[0],
-        right_title=titles[1],
-        skipped_lines=begin,
-        has_more=has_more,
-    )
+    first = max(1, target - _CONTEXT_ROWS)
+    last = target + _CONTEXT_ROWS
+    sides = [_select(_split(chunks, unit, type_), first, last + 1) for chunks in (expected, actual)]
 
+    rows = []
+    for number, (left, right) in enumerate(zip_longest(*sides), first):
+        texts = [_decode(left, type_), _decode(right, type_)]
+        if number == target and _MAX_ITEM_BYTES in (len(left or b""), len(right or b"")):
+            texts = [feedback.expected, feedback.actual]  # these excerpts have the difference
+        differs = number == target or (number > target and _differ(left, right, type_, options))
+        rows.append(make_row(number, texts[0], texts[1], differs=differs))
 
-def _split_lines(text: str, type_: str) -> list[str]:
-    content = text if type_ == "exact" else text.rstrip()
-    return content.split("\n") if content else []
-
-
-def _reflow_to_match(expected: str, actual: str) -> str:
-    """Rewrap the actual tokens into the expected output's lines, because only the tokens are compared."""
-    tokens = iter(actual.split())
-    lines = [" ".join(islice(tokens, len(line.split()))) for line in expected.rstrip().split("\n")]
-    return "\n".join([*lines, *_leftover_line(tokens)])
+    shown = tuple(row for row in rows if row.number <= last)
+    is_partial = first > 1 or len(shown) < len(rows)
+    return SideBySideDiff(rows=shown, unit=unit, titles=titles, is_partial=is_partial)
 
 
-def _leftover_line(tokens: Iterator[str]) -> list[str]:
-    rest = " ".join(tokens)
-    return [rest] if rest else []
+def _split(chunks: Iterable[bytes], unit: str, type_: str) -> Iterator[list[bytes]]:
+    """Yield the lines or words that end in each chunk. Only an exact comparison keeps line feeds."""
+    if type_ == "lenient":  # it counts from the first line that is not blank
+        chunks = _strip_start(iter(chunks))
+
+    rest = b""
+    for chunk in filter(None, chunks):
+        data = rest + chunk
+        if unit == "word":
+            items = data.split()
+            rest = b"" if data[-1:].isspace() else items.pop()
+        else:
+            *items, rest = data.split(b"\n")
+        rest = rest[:_MAX_ITEM_BYTES]
+        yield [item + b"\n" for item in items] if type_ == "exact" else items
+    yield [rest] if rest else []
 
 
-def _line_matcher(
-    type_: str, options: Mapping[str, Any]
-) -> Callable[[str | None, str | None], bool]:
-    def same(left: str | None, right: str | None) -> bool:
-        if (
-            left is None
-            or right is None
-            or left == right
-            or type_ not in {"lines", *_TOKEN_BASED_TYPES}
-        ):
-            return left == right
-        return diff.first_difference(type_, options, left.encode(), right.encode()) is None
-
-    return same
+def _strip_start(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    yield next(dropwhile(lambda chunk: not chunk.strip(), chunks), b"").lstrip()
+    yield from chunks
 
 
-def _make_row(number: int, left: str | None, right: str | None, differs: bool) -> DiffRow:  # noqa: FBT001  # a row field
+def _select(blocks: Iterable[list[bytes]], first: int, last: int) -> list[bytes]:
+    """Return the items with the numbers ``first`` to ``last``, counted from 1, and read no further."""
+    selected: list[bytes] = []
+    count = 0
+    for block in blocks:
+        selected += block[max(0, first - 1 - count) : last - count]
+        count += len(block)
+        if count >= last:
+            break
+    return [item[:_MAX_ITEM_BYTES] for item in selected]
+
+
+def _decode(item: bytes | None, type_: str) -> str | None:
+    if item is None:
+        return None
+    text = item.decode("utf-8", "replace")
+    if type_ != "exact":
+        return text.rstrip()
+    return text.replace("\r", "␍").replace("\n", "↵")
+
+
+def _differ(
+    left: bytes | None, right: bytes | None, type_: str, options: Mapping[str, Any]
+) -> bool:
+    return diff.first_difference(type_, options, left or b"", right or b"") is not None
+
+
+def make_row(number: int, left: str | None, right: str | None, *, differs: bool) -> DiffRow:
+    """Return a row. If its sides differ, the part in which they do is marked."""
     if not differs or left is None or right is None:
         unsplit = [None if text is None else _unsplit_line(text, differs) for text in (left, right)]
         return DiffRow(number=number, left=unsplit[0], right=unsplit[1], differs=differs)
