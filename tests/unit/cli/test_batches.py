@@ -69,7 +69,7 @@ def expand_parameter(text: str) -> list[object]:
         ("c=a,b,c", ["a", "b", "c"]),
         ("c=one", ["one"]),
         ("c=1,2.5,007,1e3,nan", [1, 2.5, "007", "1e3", "nan"]),
-        ("c=a=b,", ["a=b", ""]),
+        ("c=a=b,1..2", ["a=b", 1, 2]),
         ("f=../x,a/../b", ["../x", "a/../b"]),
     ],
 )

@@ -100,6 +100,12 @@ def test_a_graded_or_successful_task_keeps_its_place(site: Site, labels: Any, in
     assert (retry["batch"], read_results(site, batch)) == (None, before)
 
 
+def test_a_sweep_is_not_replayed_with_changes_that_later_tasks_would_lack(site: Site) -> None:
+    batch = start_sweep(site, cushion=1)
+    response = site.post(f"{batch['links']['self']}/replay", json={"source": "print(2)"})
+    assert (response.status_code, "created yet" in response.text) == (409, True)
+
+
 def test_a_template_that_did_not_fit_is_never_run_unfilled(site: Site) -> None:
     template = {"execute": {"command": "f"}, "outputs": ["{n}"]}
     batch = submit(site, template=template, parameters={"n": {"list": ["a", "../b", "c"]}})
