@@ -71,10 +71,13 @@ class Loss(ApiModel):
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Command(ApiModel):
-    """A command in a workspace's history."""
+    """A command or a notebook cell in a workspace. ``outcome`` is empty while it runs."""
 
     command: str
-    outcome: str
+    is_cell: bool = False
+    started: str = ""
+    seconds: float = 0.0
+    outcome: str = ""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -98,11 +101,15 @@ class Workspace(ApiModel):
     restart_count: int
     restarts: Sequence[Loss]
     commands: Sequence[Command]
+    running: Sequence[Command] | None = None
+    has_processes: bool | None = None
     refused_hosts: Sequence[str]
 
     @staticmethod
     def _parse_nested(document: Mapping[str, Any]) -> dict[str, Any]:
+        running = document.get("running")
         return {
+            "running": None if running is None else [*map(Command.from_json, running)],
             "restarts": [Loss.from_json(loss) for loss in document["restarts"]],
             "commands": [Command.from_json(command) for command in document["commands"]],
         }

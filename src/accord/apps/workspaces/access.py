@@ -39,10 +39,15 @@ def get_request_source() -> str:
     return hash_token(secret) if secret else ""
 
 
+def may_use_workspaces() -> bool:
+    """Return whether the caller may create workspaces and run commands in them."""
+    return has_permission(current_services(), get_request_source())
+
+
 def require_permission() -> None:
     """Raise Forbidden unless the caller may use workspaces."""
     current_caller().require_role(Role.SUBMITTER)
-    if not has_permission(current_services(), get_request_source()):
+    if not may_use_workspaces():
         raise Forbidden(
             "Students cannot use workspaces. Ask an administrator to add you to workspaces.students."
         )

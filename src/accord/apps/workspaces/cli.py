@@ -21,8 +21,9 @@ from accord.cli.options import Json, Token, Url, parse_duration, parse_memory
 from accord.cli.output import print_fields, print_json, print_json_or_table
 from accord.cli.terminal import ProgramOutput
 from accord.client import AccordClientError
-from accord.client.workspace_model import Process
+from accord.client.workspace_model import Command, Process, Workspace
 from accord.client.workspaces import WorkspaceClient
+from accord.core.model.units import format_duration
 
 app = Typer(help="Use workspaces: long-lived containers for many commands.", no_args_is_help=True)
 WorkspaceId = Annotated[str, Argument(metavar="ID", help="The workspace.")]
@@ -80,13 +81,29 @@ def list_workspaces(json: Json = False, url: Url = None, token: Token = None) ->
     with _connect(url, token) as client:
         items = client.list_all()
     documents = [item.raw for item in items]
-    rows = [(item.id, item.state, item.template, item.restart_count) for item in items]
-    print_json_or_table(documents, ("id", "state", "template", "losses"), rows, json=json)
+    columns = ("id", "state", "template", "losses", "executor", "expires", "metadata")
+    rows = [
+        (
+            item.id,
+            item.state,
+            item.template,
+            item.restart_count,
+            item.executor,
+            item.expires.partition(".")[0] + "Z",  # whole seconds leave room for the metadata
+            _format_metadata(item),
+        )
+        for item in items
+    ]
+    print_json_or_table(documents, columns, rows, json=json)
+
+
+def _format_metadata(workspace: Workspace) -> str:
+    return " ".join(f"{key}:{value}" for key, value in workspace.metadata.items())
 
 
 @app.command()
 def show(workspace: WorkspaceId, json: Json = False, url: Url = None, token: Token = None) -> None:
-    """Show a workspace, with its latest commands and any losses of processes or files."""
+    """Show a workspace: what runs in it now, its latest commands, and any losses."""
     with _connect(url, token) as client:
         item = client.get(workspace)
     if json:
@@ -100,6 +117,8 @@ def show(workspace: WorkspaceId, json: Json = False, url: Url = None, token: Tok
         "template": item.template,
         "created": item.created,
         "expires": item.expires,
+        "executor": item.executor,
+        "metadata": _format_metadata(item),
         "image": item.image,
         "progress": item.pull_progress,
         "refused": ", ".join(item.refused_hosts),
@@ -110,8 +129,25 @@ def show(workspace: WorkspaceId, json: Json = False, url: Url = None, token: Tok
     for loss in item.restarts:
         fields.append(("loss", f"{loss.at}  {loss.reason} (cause: {loss.caused_by})"))
     for command in item.commands:
-        fields.append(("command", f"{command.command}  ({command.outcome})"))
+        fields.append(("command", f"{_format_command(command)}  ({command.outcome})"))
+    fields += [("running", line) for line in _describe_running(item)]
     print_fields(fields)
+
+
+def _format_command(command: Command) -> str:
+    text = "\\n".join(command.command.splitlines())
+    return f"cell: {text}" if command.is_cell else text
+
+
+def _describe_running(workspace: Workspace) -> list[str]:
+    if workspace.running is None:
+        return ["unknown, because its executor does not respond"]
+    if not workspace.running:
+        return ["only background processes" if workspace.has_processes else "nothing"]
+    return [
+        f"{_format_command(command)}  (since {command.started}, {format_duration(command.seconds)})"
+        for command in workspace.running
+    ]
 
 
 @app.command(name="exec", context_settings={"allow_interspersed_args": False})

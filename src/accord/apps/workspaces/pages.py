@@ -1,4 +1,4 @@
-"""The pages that list workspaces, and show one with its commands and its losses of processes or files."""
+"""The pages that list workspaces, and show one with what runs in it, its commands and its losses of processes or files."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ import math
 from flask import Blueprint, redirect, render_template, request, url_for
 from werkzeug.wrappers import Response
 
-from accord.apps.workspaces import services
-from accord.apps.workspaces.api import workspace_out
+from accord.apps.workspaces import access, services
+from accord.apps.workspaces.api import WorkspacesQuery, live_workspace_out, workspace_out
+from accord.apps.workspaces.session import WorkspaceGone
 from accord.gateway.http.auth import current_caller
 
 blueprint = Blueprint("workspaces", __name__, url_prefix="/workspaces", template_folder="templates")
@@ -16,25 +17,46 @@ _PAGE_SIZE = 100
 
 
 @blueprint.get("")
-def index() -> str:
-    """List the caller's workspaces, or for an administrator everyone's."""
+def index() -> str | tuple[str, int]:
+    """List the caller's workspaces, or for an administrator everyone's. The filter is the API's."""
+    metadata = [text.strip() for text in request.args.getlist("metadata") if text.strip()]
+    if not all(":" in text for text in metadata):
+        error = "Write metadata as key:value, such as rollout:17."
+        return render_template("workspaces.html", metadata=metadata, error=error), 422
+
+    query = WorkspacesQuery(cursor=request.args.get("cursor", ""), metadata=metadata)
     page = services.list_workspace_page(
-        request.args.get("cursor", ""), _PAGE_SIZE, has_all_users=current_caller().admin
+        query.cursor,
+        _PAGE_SIZE,
+        metadata=query.split_metadata(),
+        has_all_users=current_caller().admin,
     )
     return render_template(
         "workspaces.html",
-        workspaces=[*map(workspace_out, page.items)],
-        next=page.next and url_for(".index", cursor=page.next),
+        workspaces=[(workspace_out(item), math.isfinite(item.deleted_at)) for item in page.items],
+        metadata=metadata,
+        error=None,
+        next=page.next and url_for(".index", cursor=page.next, metadata=metadata),
     )
 
 
 @blueprint.get("/<workspace_id>")
 def show(workspace_id: str) -> str:
     """Show a workspace."""
-    workspace = services.open_session(workspace_id, is_reading=True).workspace
+    try:
+        session = services.open_session(workspace_id, is_reading=True)
+    except WorkspaceGone:
+        if not services.could_be_visible(workspace_id):
+            raise
+        # An open page would take an error for an outage, and go on showing the last state.
+        return render_template("workspace.html", workspace_id=workspace_id, workspace=None)
+
+    workspace = session.workspace
     return render_template(
         "workspace.html",
-        workspace=workspace_out(workspace),
+        workspace_id=workspace_id,
+        workspace=live_workspace_out(session),
+        can_restore=access.may_use_workspaces(),
         deleted_at=workspace.deleted_at if math.isfinite(workspace.deleted_at) else None,
     )
 

@@ -62,6 +62,7 @@ and interpreters.
 """
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 MAX_SNAPSHOT_PAGE_SIZE = 1000
+_ID_RANDOM_CHARS = 24
 _MAX_METADATA_BYTES = 2048
 _MAX_METADATA_KEYS = 64
 _READY_TIMEOUT_SECONDS = 300.0
@@ -111,6 +112,15 @@ def fetch_workspace(services: Services, workspace_id: str) -> Workspace:
     except NotFound as error:
         raise _describe_missing(workspace_id) from error
     raise _describe_missing(workspace_id)
+
+
+def could_be_visible(workspace_id: str) -> bool:
+    """Return whether an ID has the form of a workspace's that the caller may see."""
+    caller = current_caller()
+    own_key = owner_key(caller.user)
+    if len(workspace_id) != len(own_key) + _ID_RANDOM_CHARS:
+        return False
+    return caller.admin or workspace_id.startswith(own_key)
 
 
 def _describe_missing(workspace_id: str) -> WorkspaceGone:
@@ -221,7 +231,7 @@ def create_workspace(
     """
     fields.setdefault("has_private_ports", True)
     workspace = Workspace(
-        id=owner_key(user) + services.ids.random_string()[:24],
+        id=owner_key(user) + services.ids.random_string()[:_ID_RANDOM_CHARS],
         user=user,
         template=template,
         setup=setup,

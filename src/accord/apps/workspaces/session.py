@@ -30,6 +30,8 @@ from accord.apps.workspaces.protocol import (
     MAX_TEXT_CHARS,
     Call,
     CallState,
+    Cell,
+    Commands,
     Control,
     End,
     FileInfo,
@@ -403,6 +405,13 @@ class Session:
         with turn:
             return self.call(protocol.ListProcesses(), list[ProcessInfo])
 
+    def list_commands(self) -> Commands | None:
+        """Return what runs in the workspace, without waking it. None if its executor does not respond."""
+        if not self.workspace.executor:
+            return Commands()
+        result = self._ask_once(protocol.ListCommands())
+        return None if result is None else msgspec.msgpack.decode(result, type=Commands)
+
     def resolve(self, path: str) -> str:
         """Return a path that is absolute, or starts with ``~``. Only the sandbox knows its users' homes."""
         if "\0" in path:
@@ -415,8 +424,15 @@ class Session:
         """Act on a process, and return the bytes written. ``fields`` are those of ``Control``."""
         return self.call(Control(process=process, **fields), int)
 
-    def write(self, process: str | int, chunks: Iterable[bytes], *, closes: bool = False) -> None:
-        """Send input of any size to a process."""
+    def write(
+        self,
+        process: str | int,
+        chunks: Iterable[bytes],
+        *,
+        closes: bool = False,
+        cell: Cell | None = None,
+    ) -> None:
+        """Send input of any size to a process. For a code context, ``cell`` says what the input is."""
         pending = b""
         turn = None
         with contextlib.ExitStack() as stack:
@@ -429,7 +445,7 @@ class Session:
                 while len(pending) > MAX_CHUNK_BYTES:
                     self.control(process, data=pending[:MAX_CHUNK_BYTES])
                     pending = pending[MAX_CHUNK_BYTES:]
-            self.control(process, data=pending, closes_stdin=closes)
+            self.control(process, data=pending, closes_stdin=closes, cell=cell)
 
     def read(
         self,
@@ -480,13 +496,18 @@ class Session:
 
     def _ping(self) -> bool:
         """Return whether the workspace's executor responds."""
-        ping = msgspec.msgpack.encode(protocol.Ping())
-        call = _address(self.workspace, self._ids.random_string(), ping)
+        return self._ask_once(protocol.Ping()) is not None
+
+    def _ask_once(self, operation: protocol.Ping | protocol.ListCommands) -> bytes | None:
+        """Return an operation's encoded result, or None unless the executor responds promptly."""
+        call = _address(
+            self.workspace, self._ids.random_string(), msgspec.msgpack.encode(operation)
+        )
         try:
             reply = self._channel.call(RelayCalls.relay_call, call, _PING_WAIT_SECONDS)
         except Unavailable:
-            return False
-        return reply.outcome is CallState.DONE
+            return None
+        return reply.result if reply.outcome is CallState.DONE else None
 
     def _count_seconds_to_cutoff(self) -> float:
         return self.client.cutoff_at - self._clock.monotonic() if self.client else math.inf

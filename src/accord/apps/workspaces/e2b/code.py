@@ -17,7 +17,7 @@ from flask import Blueprint, Response, g, request, stream_with_context
 
 from accord.apps.workspaces.e2b.common import Body, parse_body
 from accord.apps.workspaces.e2b.ipython_archive import build_ipython_archive
-from accord.apps.workspaces.protocol import MAX_CHUNK_BYTES, ProcessInfo
+from accord.apps.workspaces.protocol import MAX_CHUNK_BYTES, MAX_TEXT_CHARS, Cell, ProcessInfo
 from accord.apps.workspaces.session import Session, decode_line, split_lines
 from accord.core.model.errors import AccordError, Invalid, NotFound, NotSupported
 from accord.gateway.api.responses import plain_json_response
@@ -118,8 +118,9 @@ def execute() -> Response:
 
 
 def _send_cell(session: Session, kernel: ProcessInfo, cell: dict[str, Any]) -> None:
+    summary = Cell(id=cell["id"], text=cell["code"].strip()[:MAX_TEXT_CHARS])
     with contextlib.suppress(Invalid):  # the process has ended, and its output says why
-        session.write(kernel.id, [json.dumps(cell).encode() + b"\n"])
+        session.write(kernel.id, [json.dumps(cell).encode() + b"\n"], cell=summary)
 
 
 def _upload_ipython(session: Session) -> str:

@@ -17,6 +17,7 @@ from functools import partial
 
 import msgspec
 
+from accord.apps.workspaces.executor.cells import CellTracker
 from accord.apps.workspaces.model import add_refused_hosts
 from accord.apps.workspaces.protocol import (
     LONG_READ_WAIT_SECONDS,
@@ -112,6 +113,9 @@ class Process:
         self._refusals = RefusalLog()
         self._refused_hosts: tuple[str, ...] = ()
         self._stderr = RefusalWriter(self._refusals, partial(self._append, "stderr"))
+
+        self.cells: CellTracker | None = None
+        """The cells of a code context. None for any other process."""
 
         self._first_offset = 0
         self._next_offset = 0
@@ -267,6 +271,9 @@ class Process:
             # A harness parses a direct command's log of tests, so its refusals come only at the end.
             self._stderr.write(data, may_insert=not self.start.is_direct)
         else:
+            # This comes first, so that a client that has read a cell's end finds it in the history.
+            if self.cells:
+                self.cells.scan(data)
             self._append(stream, data)
         return len(data)
 
