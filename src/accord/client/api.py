@@ -436,7 +436,8 @@ class Client(CourseMethods):
         """Yield tasks, newest first, fetching pages as needed.
 
         Filters: ``status``, ``user``, ``batch``, ``label``, ``since``, ``until``, ``search``,
-        ``dead_letter_group``, ``ran_again``, ``order``. Times are ISO 8601, or seconds since the epoch.
+        ``dead_letter_group``, ``ran_again``, ``lost_with``, ``order``.
+        Times are ISO 8601, or seconds since the epoch.
         ``status`` also takes verdicts, such as ``time_limit``.
 
         Raises Invalid for a filter that is not valid.

@@ -199,6 +199,8 @@ class TaskFilters(_Filters, total=False):
     batch: str | None
     dead_letter_group: str | None
     ran_again: bool | None
+    lost_with: str | None
+    """The ``loss`` of a lost executor."""
     order: str | None
     """The order of the list: newest, oldest or slowest."""
 

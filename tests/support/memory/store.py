@@ -39,7 +39,6 @@ from accord.core.model.ids import (
     TaskId,
     UserName,
 )
-from accord.core.model.reruns import rerun_holder
 from accord.core.model.serialization import encode
 from accord.core.model.task import NEVER, Task, referenced_blobs
 from accord.core.model.user import DiskSpace
@@ -247,9 +246,9 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
     def search(self, query: TaskQuery) -> TaskPage:
         with self._lock:
             ids = self._candidate_ids(query)
-            if query.ran_again:
-                reruns = {task.id for task in self.tasks_held_by(rerun_holder(query.batch))}
-                ids = [task_id for task_id in ids if task_id in reruns]
+            for holder in query.holders:
+                held = {task.id for task in self.tasks_held_by(holder)}
+                ids = [task_id for task_id in ids if task_id in held]
             matching = [s for s in map(self._summary, ids) if _matches(s, query)]
         if query.slowest_first:
             matching = [s for s in matching if s.status.done and s.wall_time is not None]

@@ -30,7 +30,7 @@ from accord.core.model.ids import (
 )
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.replica import Outcome, Phase, Replica, ReplicaState, Stage
-from accord.core.model.reruns import rerun_holder
+from accord.core.model.reruns import name_loss, rerun_holder
 from accord.core.model.result import Content, Feedback, Result, StepResult, Verdict, inline_content
 from accord.core.model.serialization import encode
 from accord.core.model.spec import CasePackRef, Dependency, Spec, Step
@@ -852,6 +852,30 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
         assert find(status=(Status.SUCCESS,)) == []
         assert find(user=UserName("bob")) == [ids[3]]
         assert self.store.search(TaskQuery(ran_again=True, batch=first, limit=1)).total == 2
+
+    def test_the_tasks_of_a_lost_executor_are_listed_before_they_run_again(self) -> None:
+        def lose(registration: str) -> tuple[Replica, ...]:
+            fields: dict[str, Any] = {"executor": "e1", "registration": registration}
+            return (make_finished_replica(0, Outcome.NO_REPLY, executor_lost=True, **fields),)
+
+        tasks = [
+            task(1, replicas=lose("last"), batch=batch_id(1)),
+            task(2, replicas=lose("last"), user=UserName("bob")),
+            task(3, replicas=lose("earlier")),
+            task(4, replicas=(running("e1"),)),
+        ]
+        add_tasks(self.store, tasks)
+        ids = task_ids(tasks)
+        loss = name_loss(ExecutorName("e1"), RegistrationId("last"))
+
+        def find(**filters: Any) -> list[TaskId]:
+            page = self.store.search(TaskQuery(lost_with=loss, **filters))
+            return sorted(summary.id for summary in page.items)
+
+        assert find() == sorted(ids[:2])
+        assert find(batch=batch_id(1)) == [ids[0]]
+        assert find(user=UserName("bob")) == [ids[1]]
+        assert find(status=(Status.SUCCESS,)) == find(ran_again=True) == []
 
     def test_held_by_indexes_dependents_and_tasks_that_must_notify_them(
         self,

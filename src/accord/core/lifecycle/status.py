@@ -42,7 +42,12 @@ from accord.core.model.ids import (
 )
 from accord.core.model.parameters import format_value
 from accord.core.model.replica import ComparisonState, Outcome, Phase, Replica, ReplicaState, Stage
-from accord.core.model.reruns import find_survived_loss, rerun_holder
+from accord.core.model.reruns import (
+    find_survived_loss,
+    list_loss_holders,
+    loss_holder,
+    rerun_holder,
+)
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import DependencyOutcome, ErrorMask, Scalar, Task
 from accord.core.model.user import AUDIT_USER
@@ -145,6 +150,8 @@ class TaskQuery(msgspec.Struct, frozen=True, kw_only=True):
     """The name of a dead letter group."""
     ran_again: bool = False
     """True selects only the tasks that ran again after a machine was lost."""
+    lost_with: str | None = None
+    """Selects the tasks that an executor had when it was lost. The value is from ``name_loss``."""
     search: str = ""
     """A substring of ``search_text_of`` or a prefix of the ID, case-insensitive."""
     limit: int = 50
@@ -153,6 +160,14 @@ class TaskQuery(msgspec.Struct, frozen=True, kw_only=True):
     oldest_first: bool = False
     slowest_first: bool = False
     """Sort by wall time, descending. Only for a single batch, and a single page without a cursor."""
+
+    @property
+    def holders(self) -> list[ExecutorName]:
+        """The markers that a task must have in ``TaskIndex.held_by``, the most selective first."""
+        holders = [loss_holder(self.lost_with)] if self.lost_with else []
+        if self.ran_again:
+            holders.append(rerun_holder(self.batch))
+        return holders
 
 
 class TaskSummary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -680,6 +695,7 @@ def index_of(task: Task) -> TaskIndex:
     summary = summary_with_dead_letter(task)
     held_by |= dependency_holders(task, done=summary.status.done)
 
+    held_by |= list_loss_holders(task)
     batch = None if task.retried_by else task.batch
     if len(task.replicas) > 1 and find_survived_loss(task) is not None:
         held_by |= {rerun_holder(None), rerun_holder(batch)}

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import hashlib
 from typing import TYPE_CHECKING
 
-from accord.core.model.ids import BatchId, ExecutorName
+from accord.core.model.ids import BatchId, ExecutorName, RegistrationId
 from accord.core.model.units import pluralize
 
 if TYPE_CHECKING:
@@ -39,6 +40,29 @@ def _ran_in_place_of(replica: Replica, lost: Replica) -> bool:
 def rerun_holder(batch: BatchId | None) -> ExecutorName:
     """Return the marker that indexes the tasks that ran again: those of a batch, or all for None."""
     return ExecutorName(f"ran_again:{batch or ''}")
+
+
+def name_loss(executor: ExecutorName, registration: RegistrationId) -> str:
+    """Return the name for the loss of an executor's process. A later process of it gets another one.
+
+    >>> name_loss("lab-1", "first")
+    'lab-1:a7937b64'
+    """
+    return f"{executor}:{hashlib.sha256(registration.encode()).hexdigest()[:8]}"
+
+
+def loss_holder(loss: str) -> ExecutorName:
+    """Return the marker that indexes the tasks which a loss has interrupted."""
+    return ExecutorName(f"lost_with:{loss}")
+
+
+def list_loss_holders(task: Task) -> set[ExecutorName]:
+    """Return the markers of the losses that have interrupted a task, whether or not it has run again."""
+    return {
+        loss_holder(name_loss(replica.executor, replica.registration))
+        for replica in task.replicas
+        if replica.executor_lost and replica.executor and replica.registration
+    }
 
 
 def describe_reruns(count: int) -> str:

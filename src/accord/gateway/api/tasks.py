@@ -161,6 +161,11 @@ class TasksQuery(ListFilters):
     ran_again: bool = Field(
         default=False, description="If true, only tasks that ran again after a machine was lost."
     )
+    lost_with: str | None = Field(
+        default=None,
+        max_length=200,
+        description="Only the tasks that an executor had when it was lost. The value is its 'loss'.",
+    )
     order: Literal["newest", "oldest", "slowest"] = Field(
         default="newest",
         description="'slowest' sorts by wall time. It needs a batch, and returns only one page.",
@@ -411,6 +416,7 @@ def to_task_query_in_batch(
         labels=parse_labels(query.label),
         dead_letter_group=query.dead_letter_group or None,
         ran_again=query.ran_again,
+        lost_with=query.lost_with or None,
         since=parse_timestamp(query.since, "since"),
         until=parse_timestamp(query.until, "until"),
         search=query.search.strip(),

@@ -20,7 +20,6 @@ from accord.core.lifecycle.status import (
 )
 from accord.core.lifecycle.status_keys import count_by_status
 from accord.core.model.ids import ProblemName, UserName
-from accord.core.model.reruns import rerun_holder
 from accord.ports.store import SearchStore, TaskScore
 from accord.stores.common import read_task_score
 from accord.stores.mongodb import counters
@@ -270,7 +269,7 @@ def _scope_conditions(query: TaskQuery) -> Iterator[Document]:
 
 
 def _base_scan(query: TaskQuery) -> IndexScan:
-    if query.ran_again:
+    if query.holders:
         index = "held_by"
     elif query.problem is not None:
         index = "problem"
@@ -285,8 +284,7 @@ def _base_scan(query: TaskQuery) -> IndexScan:
 
 def _apply_filters(scan: IndexScan, query: TaskQuery) -> Iterator[IndexScan]:
     scan = scan.filter(*({"labels": encode_label(*item)} for item in query.labels.items()))
-    if query.ran_again:
-        scan = scan.filter({"held_by": rerun_holder(query.batch)})
+    scan = scan.filter(*({"held_by": holder} for holder in query.holders))
     if query.since is not None:
         scan = scan.filter({"add_time": {"$gte": query.since}})
     if query.until is not None:

@@ -21,7 +21,6 @@ from accord.core.lifecycle.status import (
 )
 from accord.core.lifecycle.status_keys import count_by_status, select_status_keys
 from accord.core.model.ids import BatchId, ProblemName, UserName
-from accord.core.model.reruns import rerun_holder
 from accord.ports.store import SearchStore, TaskScore
 from accord.stores.common import read_task_score
 from accord.stores.paging import (
@@ -243,19 +242,19 @@ def _problem_scan(query: TaskQuery) -> SqlScan:
     return _filter_batch(_filter_user(scan, query.user), query.batch)
 
 
-def _rerun_scan(query: TaskQuery) -> SqlScan:
+def _holder_scan(query: TaskQuery) -> SqlScan:
     scan = SqlScan(
         from_clause="assignments CROSS JOIN tasks AS t INDEXED BY tasks_id ON t.id = assignments.task",
         order="assignments.task",
         where=("assignments.executor = ?",),
-        values=(rerun_holder(query.batch),),
+        values=(query.holders[0],),
     )
-    return _filter_user(scan, query.user)
+    return _filter_batch(_filter_user(scan, query.user), query.batch)
 
 
 def _any_status_scan(query: TaskQuery) -> SqlScan:
-    if query.ran_again:
-        return _rerun_scan(query)
+    if query.holders:
+        return _holder_scan(query)
     if query.problem is not None:
         return _problem_scan(query)
     if query.batch is not None:
@@ -279,8 +278,8 @@ def _label_scan(query: TaskQuery) -> SqlScan:
 
 
 def _status_scan(query: TaskQuery, status_key: str, excluded_ids: str) -> SqlScan:
-    if query.ran_again:
-        scan = _rerun_scan(query).filter("t.status = ?", status_key)
+    if query.holders:
+        scan = _holder_scan(query).filter("t.status = ?", status_key)
     elif query.problem is not None:
         scan = _problem_scan(query).filter("t.status = ?", status_key)
     elif query.batch is not None:
@@ -315,10 +314,10 @@ def _apply_filters(scan: SqlScan, query: TaskQuery) -> SqlScan:
             key,
             value,
         )
-    if query.ran_again:
+    for holder in query.holders:
         scan = scan.filter(
             "EXISTS (SELECT 1 FROM assignments AS a WHERE a.executor = ? AND a.task = t.id)",
-            rerun_holder(query.batch),
+            holder,
         )
     if query.since is not None:
         scan = scan.filter("t.add_time >= ?", query.since)
