@@ -807,6 +807,14 @@ class Executor(ApiModel):
     name: str
     state: str = ""
     """The executor's state: online, draining, quarantined or lost."""
+    safe_to_stop: bool = False
+    """True if it is draining, and nothing runs on it any more."""
+    remaining: Mapping[str, int] = dataclasses.field(default_factory=dict)
+    """While it drains: how much it still runs of each kind of work, such as task or workspace."""
+    remaining_ids: Mapping[str, Sequence[str]] = dataclasses.field(default_factory=dict)
+    """For administrators: the first 20 IDs of each kind in ``remaining``."""
+    loss: str | None = None
+    """While it is lost: the value of the filter ``lost_with`` that lists the tasks which it had."""
     disk_full: bool = False
     """True if the executor's disk is too full to start tasks."""
     slots: int = 0

@@ -145,6 +145,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
         trust_policy=settings.trust,
         audit_policy=settings.audits,
         max_limits=settings.caps,
+        data_dir=settings.data,
         address=backends.address,
         connect_peer=partial(_connect_peer, settings) if settings.node.role else None,
         call_peer=backends.call_peer,

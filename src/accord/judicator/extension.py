@@ -24,6 +24,16 @@ from accord.ports.registry import JudicatorAddresses
 from accord.ports.store import ReferenceReaders
 
 
+class AppWork(msgspec.Struct, frozen=True, kw_only=True):
+    """Something other than a task that an app runs on an executor."""
+
+    executor: ExecutorName
+    requirements: RequirementClass
+    kind: str
+    """What it is, in the singular. Its page on the website is ``/KINDs/ID``."""
+    id: str
+
+
 class Kernel(msgspec.Struct, frozen=True, kw_only=True):
     """The parts of a judicator that an app may use."""
 
@@ -38,7 +48,7 @@ class Kernel(msgspec.Struct, frozen=True, kw_only=True):
     task slot for one second.
     """
     accounts: AccountHandler
-    list_running: Callable[[], Iterable[tuple[ExecutorName, RequirementClass]]] = tuple
+    list_running: Callable[[], Iterable[AppWork]] = tuple
     """Returns what all apps run on executors, other than tasks. Call it only after the factories return."""
 
 
@@ -63,10 +73,8 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     """Takes a valid token. Returns it with its current restrictions, or None to reject it."""
     submission_rules: SubmissionRules | None = None
     """Decides who may add or change submissions to problems. Only one app may set this."""
-    list_running: Callable[[], Iterable[tuple[ExecutorName, RequirementClass]]] = tuple
-    """Returns the app's work on executors, other than tasks. The autoscaler must not stop these
-    executors.
-    """
+    list_running: Callable[[], Iterable[AppWork]] = tuple
+    """Returns the app's work on executors, other than tasks. These executors are not safe to stop."""
     describe_warnings: Callable[[], Mapping[str, str]] = dict
     """Returns sentences for ``JudicatorStatus.private_warnings``. They fail no health check."""
     forecast: Forecast | None = None
@@ -107,8 +115,8 @@ class CompositeExtension:
             (Counter(extension.storage_usage()) for extension in self._extensions), Counter()
         )
 
-    def list_running(self) -> Iterator[tuple[ExecutorName, RequirementClass]]:
-        """Yield the executor and the requirements of everything that apps run, other than tasks."""
+    def list_running(self) -> Iterator[AppWork]:
+        """Yield everything that apps run, other than tasks."""
         for extension in self._extensions:
             yield from extension.list_running()
 

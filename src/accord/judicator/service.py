@@ -129,6 +129,7 @@ class JudicatorService(JudicatorStub):
 
     Args:
         spool: A directory for unfinished uploads, used by this process alone.
+        data_dir: The node's data directory, which the website names in commands for administrators.
         address: The address announced to the registry.
         assimilators: The handlers for finished tasks, by name.
         connect_peer: Returns a client for forwarding calls to the judicator at an address. None means
@@ -154,6 +155,7 @@ class JudicatorService(JudicatorStub):
         trust_policy: TrustPolicy = TrustPolicy(),
         audit_policy: AuditPolicy = AuditPolicy(),
         max_limits: Limits = DEFAULT_MAX_LIMITS,
+        data_dir: str = "",
         address: str = "",
         assimilators: Mapping[str, Assimilator] = MappingProxyType({}),
         connect_peer: Callable[[str], PeerChannel] | None = None,
@@ -188,8 +190,8 @@ class JudicatorService(JudicatorStub):
 
         dependencies = DependencyTracker(store, context.blobs, context.task_updater)
         task_factory = TaskFactory(context, ids, max_limits, assimilators, dependencies)
-        executor_admin = ExecutorAdminHandler(context)
         # ``self.extensions`` is built below from these objects, so they reach it through lambdas.
+        executor_admin = ExecutorAdminHandler(context, lambda: self.extensions.list_running())
         schedulability = Schedulability(context, lambda classes: self.extensions.forecast(classes))
         batches = BatchHandler(context, ids, task_factory, schedulability)
         accounts = AccountHandler(store, lambda token: self.extensions.check_token(token))
@@ -290,6 +292,7 @@ class JudicatorService(JudicatorStub):
                     context,
                     self.leadership,
                     spool.parent,
+                    data_dir,
                     call_peer,
                     servers,
                     node_names,

@@ -25,7 +25,7 @@ from accord.core.model.spec import Environment, Environments
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Accounts, Storage, Token, User
 from accord.core.scheduling.activity import Activity, Backlog
-from accord.core.scheduling.executor import Credit, Executor
+from accord.core.scheduling.executor import Credit, Drains, Executor
 from accord.core.scheduling.pools import PoolAssignments, PoolChange
 from accord.ports.calls import (
     ALL_NODES,
@@ -82,6 +82,8 @@ class JudicatorStatus(msgspec.Struct, frozen=True, kw_only=True):
     """A fault that needs an administrator although users are still served, or an empty string."""
     private_warnings: Mapping[str, str] = {}
     """Further warnings, by the user who may read them. Administrators read the one for ``ADMINISTRATORS``."""
+    data_dir: str = ""
+    """The judicator's data directory, for the commands that administrators run on its machine."""
 
 
 class ServerStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -553,8 +555,12 @@ class ExecutorAdminCalls(Protocol):
     def executors(self) -> list[Executor]:
         """Return all known executors, with their reputation for each task class (usually a language).
 
-        An executor that was drained and then stopped is omitted until it returns.
+        An executor that was shut down as planned is omitted until it returns.
         """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
+    def drains(self) -> Drains:
+        """Return what each draining executor still runs."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
     def credit(self) -> Credit:

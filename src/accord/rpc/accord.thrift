@@ -94,6 +94,8 @@ struct JudicatorStatus {
   12: optional string warning
   /** Further warnings, by the user who may read them. The empty name stands for administrators. */
   13: optional map<string, string> private_warnings
+  /** The judicator's data directory, for the commands that administrators run on its machine. */
+  14: optional string data_dir
 }
 
 /** Cluster-wide counts. */
@@ -412,12 +414,16 @@ struct Executor {
   /** Quarantined by an administrator. This survives a restart. */
   5: optional bool manually_quarantined
   8: optional list<Reputation> reputations
-  /** True if the executor was draining when it was lost. Listings omit it. */
+  /** True if the executor was draining when it was lost. Listings omit it, unless it has died_draining. */
   10: optional bool departed
   /** True if the executor's disk is too full to start tasks. */
   11: optional bool disk_full
   /** True if users or courses are assigned to the executor's pool. */
   12: optional bool is_dedicated
+  /** True once its process has reported that it is shutting down. */
+  13: optional bool is_stopping
+  /** True if it has departed without shutting down, or before it had given up its tasks. */
+  14: optional bool died_draining
 }
 
 /** An executor's report. It says what has changed, and how much work the executor accepts. */
@@ -678,6 +684,9 @@ service Judicator {
   void record_transfers(1: list<TransferProgress> transfers) throws (1: Fault fault)
 
   Credit credit() throws (1: Fault fault)
+
+  /** A Drains document: what each draining executor still runs. */
+  binary drains() throws (1: Fault fault)
 
   Executor drain_executor(1: string name) throws (1: Fault fault)
   Executor quarantine_executor(1: string name) throws (1: Fault fault)

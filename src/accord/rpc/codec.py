@@ -31,6 +31,7 @@ from accord.core.model.task import NewTask, Task
 from accord.core.model.units import format_size
 from accord.core.model.user import Accounts, Storage, Token, User
 from accord.core.scheduling.activity import Activity, Backlog
+from accord.core.scheduling.executor import Drains
 from accord.core.scheduling.pools import PoolAssignments, PoolChange
 from accord.ports.calls import KERNEL_SERVICE, ThriftService
 from accord.ports.reports import FinishedReplica
@@ -138,6 +139,7 @@ _RESPONSE_DOCUMENTS = (
     BatchView,
     Environments,
     DeadLetterGroups,
+    Drains,
     TaskPage,
     Storage,
     Task,

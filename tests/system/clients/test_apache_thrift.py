@@ -600,6 +600,9 @@ class Examples:
     def credit(self) -> None:
         assert isinstance(self.client.credit().users, dict)
 
+    def drains(self) -> None:
+        assert b"by_executor" in self.client.drains()
+
     def drain_executor(self) -> None:
         _, name = self.make_executor()
         assert self.client.drain_executor(name).state == self.types.ExecutorState.DRAINING

@@ -37,6 +37,7 @@ from accord.core.scheduling.matching import (
 )
 from accord.judicator.context import JudicatorContext
 from accord.judicator.daemons.periodic import FailureBackoff, UptimeTracker
+from accord.judicator.extension import AppWork
 from accord.judicator.handlers.executors import ExecutorAdminHandler
 from accord.system import logs
 
@@ -74,7 +75,7 @@ class AutoscaleJob:
         pool_handler: PoolHandler,
         pools: Sequence[PoolSettings],
         scalers: Mapping[str, Scaler],
-        list_other_work: Callable[[], Iterable[tuple[ExecutorName, RequirementClass]]] = tuple,
+        list_other_work: Callable[[], Iterable[AppWork]] = tuple,
     ) -> None:
         self._list_other_work = list_other_work
         """Returns what runs on executors besides tasks, such as workspaces."""
@@ -164,9 +165,9 @@ class AutoscaleJob:
         now = self._store.now()  # read again: earlier pools may have taken long
 
         running = {name: [*self._running_requirements(name)] for name in names}
-        for name, needs in self._list_other_work() if names else ():
-            if name in running:
-                running[name].append(needs)
+        for work in self._list_other_work() if names else ():
+            if work.executor in running:
+                running[work.executor].append(work.requirements)
         machines = [
             PoolMachine(name, self._executors.get(name), tuple(running[name])) for name in names
         ]

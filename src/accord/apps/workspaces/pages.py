@@ -1,4 +1,4 @@
-"""The pages that list workspaces, and show one with what runs in it, its commands and its losses of processes or files."""
+"""The pages that list workspaces, and show one with what runs in it, its history and its losses."""
 
 from __future__ import annotations
 

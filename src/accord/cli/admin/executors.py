@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Annotated
 
 from typer import Argument
@@ -12,14 +12,14 @@ from accord.cli.options import Json, Token, Url
 from accord.cli.output import escape_unprintable, print_json, print_table
 from accord.client import Client, Executor
 from accord.client.options import ExecutorAction
-from accord.core.model.units import format_size
+from accord.core.model.units import format_size, pluralize
 from accord.system.clock import call_in_thread
 
 ExecutorName = Annotated[str, Argument(help="The name of the executor.")]
 
 
 def list_executors(json: Json = False, url: Url = None, token: Token = None) -> None:
-    """List the executors.
+    """List the executors, and say whether a draining one is safe to stop.
 
     During an outage, the table is followed by the cause, and the exit code is 1.
     """
@@ -35,12 +35,25 @@ def list_executors(json: Json = False, url: Url = None, token: Token = None) -> 
         columns = ("name", *pool, "state", "slots", "memory", "isolation", *credit, "languages")
         rows = [[cells[column] for column in columns] for cells in map(_format_cells, listed)]
         print_table(columns, rows, overflow="fold")
-        for line in _idle_warnings(listed):
+        for line in [*_describe_drains(listed), *_idle_warnings(listed)]:
             print(line)
         if len(listed) > 1 and not health.get("problems"):
             for sentence in ask_status(url, token, Client.language_listing).get("differences", ()):
                 print(escape_unprintable(sentence))
     raise_problems(health)
+
+
+def _describe_drains(listed: Sequence[Executor]) -> Iterator[str]:
+    """Yield lines that say whether each draining executor can be stopped, and what it still runs."""
+    for executor in listed:
+        name = escape_unprintable(executor.name)
+        if executor.safe_to_stop:
+            yield f"{name} is safe to stop."
+        elif executor.remaining:
+            counts = [pluralize(count, kind) for kind, count in executor.remaining.items()]
+            yield f"Do not stop {name} yet. It still has {' and '.join(counts)}."
+            for kind, ids in executor.remaining_ids.items():
+                yield from (escape_unprintable(f"  {kind} {id_}") for id_ in ids)
 
 
 def _idle_warnings(listed: Sequence[Executor]) -> list[str]:

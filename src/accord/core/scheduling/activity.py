@@ -16,8 +16,6 @@ from accord.core.model.ids import ExecutorName, TaskId, UserName
 ACTIVITY_WINDOW_SECONDS = 60.0
 COARSE_COUNT_SECONDS = 900
 """Runs that ended over an hour ago are counted in intervals of this length, newer ones by the minute."""
-_SAME_LOSS_SECONDS = 60.0
-"""Runs that were lost within this time are shown as one event."""
 _MAX_TIME_BUCKETS = 800
 """The maximum number of time buckets for all executors together."""
 
@@ -78,21 +76,15 @@ class RunCount(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Reruns(msgspec.Struct, frozen=True, kw_only=True):
-    """The number of finished tasks that ran again after a machine was lost at ``lost_at``."""
+    """Says that tasks ran again after a machine was lost at ``lost_at``."""
 
     lost_at: float
-    count: int
 
 
 def merge_last_reruns(events: Iterable[Reruns | None], now: float) -> Reruns | None:
-    """Return the sum of the events that belong to the last loss, or None if there was none for a day."""
+    """Return the event of the last loss, or None if there was none for a day."""
     recent = [event for event in events if event and now - event.lost_at <= 86400]
-    if not recent:
-        return None
-
-    lost_at = max(event.lost_at for event in recent)
-    count = sum(event.count for event in recent if lost_at - event.lost_at <= _SAME_LOSS_SECONDS)
-    return Reruns(lost_at=lost_at, count=count)
+    return max(recent, key=lambda event: event.lost_at, default=None)
 
 
 class RunHistory(msgspec.Struct, frozen=True, kw_only=True):

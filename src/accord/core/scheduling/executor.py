@@ -20,6 +20,7 @@ import msgspec
 
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.languages import HOST_SELECTORS
+from accord.core.model.reruns import name_loss
 from accord.core.model.result import ToolchainInfo
 from accord.core.model.spec import Spec
 from accord.core.scheduling import reputation
@@ -165,7 +166,11 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
     manually_quarantined: bool = False
     """True if an operator quarantined the executor. This survives a new registration."""
     departed: bool = False
-    """True if the executor was draining when it was lost. It is not listed until it returns."""
+    """True if the executor was draining when it was lost."""
+    is_stopping: bool = False
+    """True once its process has reported that it is shutting down."""
+    died_draining: bool = False
+    """True if it has ``departed`` without shutting down, or before it had given up its tasks."""
     disk_full: bool = False
     """True if the executor's last poll said that its disk is too full to start tasks."""
     is_dedicated: bool = False
@@ -190,9 +195,38 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
         return self.state is ExecutorState.DRAINING or self.departed
 
     @property
+    def has_left(self) -> bool:
+        """True after a planned stop. The executor is then not listed until it returns."""
+        return self.departed and not self.died_draining
+
+    @property
+    def loss(self) -> str | None:
+        """The value for ``TaskQuery.lost_with``, or None unless the executor is lost."""
+        if self.state is not ExecutorState.LOST:
+            return None
+        return name_loss(self.name, self.info.registration)
+
+    @property
     def served_pool(self) -> str:
         """The pool whose work the executor takes, or empty if it takes the shared work."""
         return self.info.pool if self.is_dedicated else ""
+
+
+class RemainingWork(msgspec.Struct, frozen=True, kw_only=True):
+    """What a draining executor would interrupt if it stopped now.
+
+    The keys are kinds of work in the singular, such as ``task``. Kinds of which it has none are left out.
+    """
+
+    counts: Mapping[str, int] = {}
+    ids: Mapping[str, tuple[str, ...]] = {}
+    """The first few IDs of each kind."""
+
+
+class Drains(msgspec.Struct, frozen=True):
+    """The remaining work of each draining executor."""
+
+    by_executor: Mapping[ExecutorName, RemainingWork]
 
 
 def select_pool_executors(executors: Iterable[Executor], pool: str) -> list[Executor]:

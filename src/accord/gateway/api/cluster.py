@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Literal
 from urllib.parse import quote
 
@@ -227,8 +227,14 @@ def executors(query: ExecutorsQuery) -> Response:
     listed = visible_executors()
     if query.own_pool:
         listed = _select_own_pool(listed)
-    items = [executor_out(e, list_executor_languages(e)) for e in listed]
-    return json_response(ExecutorsOut(items=items))
+    return json_response(ExecutorsOut(items=executors_out(listed)))
+
+
+def executors_out(listed: Sequence[Executor]) -> list[ExecutorOut]:
+    """Return the executors' documents, each with the work that remains if it is draining."""
+    has_drains = any(executor.state is ExecutorState.DRAINING for executor in listed)
+    remaining = current_services().judicator.drains().by_executor if has_drains else {}
+    return [executor_out(e, list_executor_languages(e), remaining.get(e.name)) for e in listed]
 
 
 @api.get("/capacity", responses={200: CapacityOut}, operation_id="get_capacity")
@@ -303,7 +309,7 @@ def executor_action(path: ExecutorPath, query: NoQuery) -> Response:  # noqa: AR
     Draining and quarantining stop the executor from getting new tasks, and releasing resumes them.
     """
     executor = apply_executor_action(path)
-    return json_response(executor_out(executor, list_executor_languages(executor)))
+    return json_response(executors_out([executor])[0])
 
 
 def apply_executor_action(path: ExecutorPath) -> Executor:

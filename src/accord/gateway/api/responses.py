@@ -65,7 +65,13 @@ from accord.core.model.spec import (
 )
 from accord.core.model.task import NewTask, Scalar, Task, quorum_of
 from accord.core.model.user import UserStorage
-from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Reputation
+from accord.core.scheduling.executor import (
+    Credit,
+    Executor,
+    ExecutorInfo,
+    RemainingWork,
+    Reputation,
+)
 from accord.gateway.api.documents import (
     ApiDocument,
     SharedDocument,
@@ -302,6 +308,7 @@ class ExecutorOut(SharedDocument):
     SOURCES = (Executor, ExecutorInfo)
     COMPUTED = frozenset(
         {"isolation", "isolation_reason", "isolation_checks", "reliability", "languages"}
+        | {"safe_to_stop", "remaining", "remaining_ids"}
     )
 
 
@@ -729,12 +736,18 @@ def _batch_links(batch_id: str, root: str) -> dict[str, str]:
 # -- machines --------------------------------------------------------------------------------
 
 
-def executor_out(executor: Executor, languages: Mapping[str, str]) -> ExecutorOut:
+def executor_out(
+    executor: Executor, languages: Mapping[str, str], remaining: RemainingWork | None
+) -> ExecutorOut:
+    """Return an executor as the caller may see it. ``remaining`` is None unless it is draining."""
     isolation = executor.info.isolation
     return ExecutorOut.from_sources(
         executor,
         executor.info,
         languages=languages,
+        safe_to_stop=remaining is not None and not remaining.counts,
+        remaining=remaining.counts if remaining else {},
+        remaining_ids=remaining.ids if remaining and current_caller().admin else {},
         isolation=isolation.level,
         isolation_reason=isolation.reason,
         isolation_checks=isolation.checks,

@@ -37,13 +37,14 @@ from accord.gateway.api import dead_letters
 from accord.gateway.api.cluster import (
     ExecutorPath,
     apply_executor_action,
+    executors_out,
     storage_out,
     visible_credit,
     visible_executors,
 )
-from accord.gateway.api.languages import current_installations, list_executor_languages
+from accord.gateway.api.languages import current_installations
 from accord.gateway.api.pools import list_assigned_pools
-from accord.gateway.api.responses import StoreMemberOut, executor_out, judicator_out
+from accord.gateway.api.responses import StoreMemberOut, judicator_out
 from accord.gateway.api.tasks import get_task, get_task_for_update, send_input
 from accord.gateway.extension import current_extensions
 from accord.gateway.http.auth import (
@@ -238,8 +239,8 @@ def executors() -> PageResponse:
     visible = visible_executors()
     credit = visible_credit().owners
     rows = [
-        (executor_out(e, list_executor_languages(e)), e.last_report, _available_actions(e))
-        for e in visible
+        (document, executor.last_report, _available_actions(executor))
+        for executor, document in zip(visible, executors_out(visible), strict=True)
     ]
 
     count_by_owner = Counter(e.info.owner for e in visible if accepts_work(e) and e.info.owner)

@@ -134,7 +134,7 @@ class PruneDepartedExecutors:
         departed = [
             e.name
             for e in self._store.executors()
-            if e.departed and e.last_report < now - DEPARTED_EXECUTOR_TTL_SECONDS
+            if e.has_left and e.last_report < now - DEPARTED_EXECUTOR_TTL_SECONDS
         ]
         for name in departed:
             with suppress(Invalid):  # the executor has just come back

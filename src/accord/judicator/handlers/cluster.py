@@ -42,7 +42,7 @@ _NO_CERTIFICATES_MESSAGE = "This server does not issue node certificates. Only c
 
 
 class ClusterHandler(ClusterCalls):
-    """Reports the status of the cluster. Disk usage is measured on the file system of ``data_dir``.
+    """Reports the status of the cluster. Disk usage is measured on the file system of ``store_dir``.
 
     ``list_nodes`` returns the names of all judicator nodes, including those that are down.
     ``read_warnings`` returns a status's ``warning`` and ``private_warnings``. They concern the whole cluster,
@@ -53,7 +53,8 @@ class ClusterHandler(ClusterCalls):
         self,
         context: JudicatorContext,
         leadership: Leadership,
-        data_dir: Path,
+        store_dir: Path,
+        data_dir: str,
         call_peer: PeerCaller | None,
         list_servers: Callable[[], Sequence[ServerStatus]],
         list_nodes: Callable[[], Sequence[str]],
@@ -68,6 +69,7 @@ class ClusterHandler(ClusterCalls):
         self._registry = leadership.elector.registry
         self._leadership = leadership
         self._local_member = leadership.member
+        self._store_dir = store_dir
         self._data_dir = data_dir
         self._call_peer = call_peer
         self._servers = Probe(lambda: list(list_servers()), context.clock)
@@ -84,7 +86,7 @@ class ClusterHandler(ClusterCalls):
     def _local_status(self) -> JudicatorStatus:
         term = self._leadership.term
         now = self._store.now()
-        size, _, free = shutil.disk_usage(self._data_dir)
+        size, _, free = shutil.disk_usage(self._store_dir)
 
         found = None if term is None else self._warnings.ask(_WARNINGS_TIMEOUT_SECONDS, math.inf)
         warning, private_warnings = found or ("", {})
@@ -100,6 +102,7 @@ class ClusterHandler(ClusterCalls):
             disk_size=size,
             warning=warning,
             private_warnings=private_warnings,
+            data_dir=self._data_dir,
         )
 
     def judicators(self) -> list[JudicatorStatus]:

@@ -6,14 +6,16 @@ deletes the record of an executor that has stopped reporting.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ExecutorName, UserName
-from accord.core.scheduling.executor import Credit, Executor, ExecutorState
+from accord.core.scheduling.executor import Credit, Drains, Executor, ExecutorState, RemainingWork
 from accord.judicator.context import JudicatorContext
+from accord.judicator.extension import AppWork
 from accord.judicator.scheduler.messages import (
     ChangeExecutor,
     ChargeUsage,
@@ -22,6 +24,8 @@ from accord.judicator.scheduler.messages import (
 )
 from accord.ports.judicator import ExecutorAdminCalls, ShareCalls, TransferCalls, TransferProgress
 from accord.system import logs
+
+_MAX_LISTED_IDS = 20
 
 _log = logs.get_logger("judicator")
 _replace = msgspec.structs.replace
@@ -32,13 +36,37 @@ class ExecutorAdminHandler(ExecutorAdminCalls, ShareCalls, TransferCalls):
     released.
     """
 
-    def __init__(self, context: JudicatorContext) -> None:
+    def __init__(
+        self, context: JudicatorContext, list_app_work: Callable[[], Iterable[AppWork]] = tuple
+    ) -> None:
+        self._list_app_work = list_app_work
         self._store = context.store
         self._loop = context.loop
         self._presence = context.presence
 
     def executors(self) -> list[Executor]:
-        return self._presence.describe(e for e in self._store.executors() if not e.departed)
+        return self._presence.describe(e for e in self._store.executors() if not e.has_left)
+
+    def drains(self) -> Drains:
+        draining = [e.name for e in self._store.executors() if e.state is ExecutorState.DRAINING]
+        app_work = [*self._list_app_work()] if draining else []
+        return Drains({name: self._find_remaining_work(name, app_work) for name in draining})
+
+    def _find_remaining_work(
+        self, name: ExecutorName, app_work: Sequence[AppWork]
+    ) -> RemainingWork:
+        counts: Counter[str] = Counter()
+        ids: dict[str, tuple[str, ...]] = {}
+        if tasks := self._store.tasks_held_by(name, _MAX_LISTED_IDS):
+            # Some may have ended between the two reads.
+            counts["task"] = max(len(tasks), self._store.count_held_by(name))
+            ids["task"] = tuple(task.id for task in tasks)
+
+        for work in app_work:
+            if work.executor == name:
+                counts[work.kind] += 1
+                ids[work.kind] = (*ids.get(work.kind, ()), work.id)[:_MAX_LISTED_IDS]
+        return RemainingWork(counts=dict(counts), ids=ids)
 
     def charge_usage(self, user: UserName, slot_seconds: float) -> None:
         self._loop.post(ChargeUsage(user, slot_seconds), may_take_turn=False)
@@ -103,7 +131,7 @@ def _release(executor: Executor) -> Executor:
     if executor.state is ExecutorState.LOST:
         if not executor.manually_quarantined and not executor.is_drained:
             raise _invalid_action_error(executor, "released: it gets work once it comes back")
-        return _replace(executor, manually_quarantined=False, departed=False)
+        return _replace(executor, manually_quarantined=False, departed=False, died_draining=False)
     return _with_state(executor, ExecutorState.ONLINE)
 
 

@@ -131,7 +131,7 @@ class HealthChecker:
         store = self._context.store
         store.next_due_time()  # fails if the store does, even while the executors are cached
         self._context.executors.refresh_if_stale()
-        listed = [e for e in self._context.executors.all() if not e.departed]
+        listed = [e for e in self._context.executors.all() if not e.has_left]
         pools = {executor.served_pool for executor in listed}
         dedicated_pools = self._context.pools.read_cached().dedicated_pools
         if {SHARED, *dedicated_pools} - pools:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from accord.core.model.reruns import find_survived_loss
 from accord.core.model.serialization import Decoder, encode
@@ -34,8 +34,8 @@ class RunCounter:
         self._store = store
         self._lock = threading.Lock()
         self._unsaved = Counter[tuple[int, RunCategory]]()
-        self._unsaved_reruns = Counter[float]()
-        """The number of tasks that ran again, by the time of the loss."""
+        self._unsaved_reruns = set[float]()
+        """The times of the losses after which tasks ran again."""
 
     def count(self, outcome: RunCategory, now: float) -> None:
         """Count a run that has just ended."""
@@ -43,11 +43,11 @@ class RunCounter:
             self._unsaved[int(now // 60) * 60, outcome] += 1
 
     def observe_change(self, before: Task, after: Task, _now: float) -> None:
-        """Count a task that ran again after a machine was lost. It counts once, when it is done."""
+        """Note the loss of a machine after which a task ran again, once the task is done."""
         has_ended = before.done_time is None and after.done_time is not None
         if has_ended and (lost_at := find_survived_loss(after)) is not None:
             with self._lock:
-                self._unsaved_reruns[lost_at] += 1
+                self._unsaved_reruns.add(lost_at)
 
     def unsaved_history(self, now: float) -> RunHistory:
         """Return this judicator's counts that are not in the store yet."""
@@ -83,13 +83,13 @@ class RunCounter:
 
 
 def _to_history(
-    runs: Mapping[tuple[int, RunCategory], int], reruns: Mapping[float, int], now: float
+    runs: Mapping[tuple[int, RunCategory], int], reruns: Iterable[float], now: float
 ) -> RunHistory:
     counts = tuple(
         RunCount(begin=begin, outcome=outcome, count=count)
         for (begin, outcome), count in runs.items()
     )
-    events = (Reruns(lost_at=lost_at, count=count) for lost_at, count in reruns.items())
+    events = (Reruns(lost_at=lost_at) for lost_at in reruns)
     return RunHistory(counts=counts, last_reruns=merge_last_reruns(events, now))
 
 

@@ -533,13 +533,17 @@ class Dispatcher:
     def expire(self, now: float) -> None:
         """Declare the executors lost whose lease has ended, and forget old followers."""
         for executor in self._executors.find_expired(now):
+            session = self._sessions.get(executor.name)
+            is_draining = executor.state is ExecutorState.DRAINING
+            has_shut_down = executor.is_stopping and not (session and session.runs)
             lost = replace(
                 executor,
                 state=ExecutorState.LOST,
-                departed=executor.state is ExecutorState.DRAINING,
+                departed=is_draining,
+                died_draining=is_draining and not has_shut_down,
                 last_report=self._executors.last_report(executor),
             )
-            if session := self._sessions.get(executor.name):
+            if session:
                 self._end_session(session, NotRegistered(executor=executor.name), now)
             self._put_executor(lost)
             self._lost = {executor.name: None, **self._lost}

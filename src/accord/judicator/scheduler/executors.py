@@ -112,6 +112,8 @@ class ExecutorTable:
 
         if report.draining and executor.state is ExecutorState.ONLINE:
             executor = replace(executor, state=ExecutorState.DRAINING)
+        if report.draining and not executor.is_stopping:
+            executor = replace(executor, is_stopping=True)
         if report.disk_full != executor.disk_full:
             executor = replace(executor, disk_full=report.disk_full)
         return executor

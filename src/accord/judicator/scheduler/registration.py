@@ -95,4 +95,12 @@ def apply_hello(
     is_same_process = stored.info.registration == info.registration
     if is_same_process and stored.is_drained and not is_quarantined:
         state = ExecutorState.DRAINING
-    return replace(stored, info=info, state=state, last_report=now, departed=False)
+    return replace(
+        stored,
+        info=info,
+        state=state,
+        last_report=now,
+        departed=False,
+        is_stopping=False,
+        died_draining=False,
+    )

@@ -34,6 +34,7 @@ def test_the_calls_about_machines_are_hidden():
             "judicators",
             "problems",
             "servers",
+            "drains",
             "drain_executor",
             "quarantine_executor",
             "release_executor",

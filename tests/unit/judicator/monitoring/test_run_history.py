@@ -59,5 +59,5 @@ def test_the_reruns_of_the_last_loss_are_kept_for_a_day(site: Site) -> None:
         counter.run(NOW)
 
     stored = RunCounter(site.store).stored_history().last_reruns
-    assert merge_last_reruns([stored], NOW + 86400) == Reruns(lost_at=NOW, count=2)
+    assert merge_last_reruns([stored], NOW + 86400) == Reruns(lost_at=NOW)
     assert merge_last_reruns([stored], NOW + 86401) is None
