@@ -22,6 +22,7 @@ _GROUPS = {
     "cluster/test_cluster.py": "clusters",
     "cluster/test_designs.py": "clusters",
     "cluster/test_joining.py": "clusters",
+    "cluster/test_machine_pages.py": "clusters",
     "cluster/test_newest_mongodb.py": "clusters",
     "kubernetes/test_chart.py": "clusters",
     "kubernetes/test_course.py": "clusters",

@@ -8,7 +8,7 @@ from pathlib import Path
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
 
 from tests.support.requirements import require
-from tests.support.running_server import RunningServer
+from tests.support.running_server import GatewayClient
 
 CHROMIUM = Path("/usr/bin/chromium")
 
@@ -44,7 +44,7 @@ def launch_browser() -> Iterator[Browser]:
         browser.close()
 
 
-def open_page(browser: Browser, server: RunningServer) -> Iterator[Page]:
+def open_page(browser: Browser, server: GatewayClient) -> Iterator[Page]:
     """Yield a page of the server's web UI. Any console error fails the test."""
     context = browser.new_context(base_url=server.url)
     context.set_default_timeout(TIMEOUT_MILLISECONDS)
@@ -58,6 +58,13 @@ def open_page(browser: Browser, server: RunningServer) -> Iterator[Page]:
     yield page
     context.close()
     assert errors == []
+
+
+def sign_in(page: Page, token: str) -> None:
+    page.goto("/sign-in")
+    page.get_by_label("Token").fill(token)
+    page.get_by_role("button", name="Sign in").click()
+    page.get_by_role("button", name="Sign out").wait_for()
 
 
 def skip_api_reference(page: Page) -> None:

@@ -242,6 +242,7 @@ def open_site(
     lease: float = JudicatorSettings().lease,
     storage: tuple[Store, BlobStore] | None = None,
     clock: OffsetClock | None = None,
+    data: str = "",
     **gateway: Any,
 ) -> Iterator[Site]:
     """Yield a running site. ``gateway`` overrides settings; ``apps=False`` leaves only the kernel.
@@ -250,6 +251,7 @@ def open_site(
     """
     clock = clock or OffsetClock()
     settings = Settings(
+        data=data,
         gateway=GatewaySettings(**{"max_body_bytes": 4 << 20, **gateway}),
         sandbox=SandboxSettings(max_archive_bytes=1 << 20, max_archive_entries=100),
     )

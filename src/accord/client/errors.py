@@ -71,7 +71,7 @@ class TooLarge(Invalid):
 
 
 class StorageFull(AccordClientError):
-    """Storage is full. Delete finished tasks first."""
+    """Storage is full. ``Client.storage`` says what holds the space."""
 
 
 class NotFound(AccordClientError):

@@ -171,6 +171,15 @@ class Credit(TypedDict):
     """What each owner's executors earned."""
 
 
+class StoragePart(TypedDict):
+    """The bytes that one kind of thing, such as workspaces, takes of a quota."""
+
+    kind: str
+    size: int
+    steps: Sequence[Mapping[str, str]]
+    """The commands that help to free it, each with the keys ``purpose`` and ``command``."""
+
+
 class UserStorage(TypedDict):
     """One user's storage. All numbers are bytes."""
 
@@ -180,6 +189,8 @@ class UserStorage(TypedDict):
     tasks: int
     files: int
     uploads: int
+    parts: Sequence[StoragePart]
+    """``used`` by what holds it, the largest first."""
 
 
 class Storage(TypedDict):

@@ -22,6 +22,7 @@ from accord import __version__
 from accord.config import Settings, config_error
 from accord.core.model.errors import AccordError, NotFound
 from accord.core.model.spec import WEAK_ISOLATION_NOTICES
+from accord.core.model.user import UserStorage
 from accord.gateway import web
 from accord.gateway.api import (
     batches,
@@ -187,8 +188,8 @@ def make_api[T: GatewayApp](
         clock=clock,
         ids=ids,
         lookup_token=auth.TokenCache(judicator.authenticate, clock),
-        storage_warning=auth.TtlCache(
-            partial(_storage_warning, judicator), clock, _STORAGE_WARNING_TTL_SECONDS
+        storage_near_limit=auth.TtlCache(
+            partial(_find_storage_near_limit, judicator), clock, _STORAGE_WARNING_TTL_SECONDS
         ),
         overview=auth.TtlCache(lambda _: fetch_overview(judicator), clock, _OVERVIEW_TTL_SECONDS),
         problems=auth.TtlCache(
@@ -238,16 +239,16 @@ def make_api[T: GatewayApp](
     return app
 
 
-def _storage_warning(judicator: Judicator, user: str) -> str:
-    """Return the warning for a user who is near the storage quota, or "".
+def _find_storage_near_limit(judicator: Judicator, user: str) -> UserStorage | None:
+    """Return the storage of a user who is near the quota, or None.
 
-    An error or a timeout also gives "", because a warning must never fail or stall a request.
+    An error or a timeout also gives None, because a warning must never fail or stall a request.
     """
     try:
         (storage,) = map_with_timeout(judicator.storage, [user], _STORAGE_WARNING_TIMEOUT_SECONDS)
     except AccordError:
-        return ""
-    return storage.users[0].warning if storage else ""
+        return None
+    return storage.users[0] if storage and storage.users[0].is_near_limit else None
 
 
 def _make_base_app[T: GatewayApp](app_class: type[T], settings: Settings) -> T:

@@ -6,7 +6,6 @@ At startup the judicator calls each app's factory once with the ``Kernel``, and 
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
@@ -18,20 +17,12 @@ from accord.judicator.context import JudicatorContext
 from accord.judicator.daemons.periodic import PeriodicJob
 from accord.judicator.handlers.accounts import AccountHandler
 from accord.judicator.handlers.batches import BatchHandler
+from accord.judicator.handlers.executors import AppWork
+from accord.judicator.records.storage_kinds import StorageKind
 from accord.judicator.records.submissions import SubmissionRules
 from accord.ports.clock import IdGenerator
 from accord.ports.registry import JudicatorAddresses
 from accord.ports.store import ReferenceReaders
-
-
-class AppWork(msgspec.Struct, frozen=True, kw_only=True):
-    """Something other than a task that an app runs on an executor."""
-
-    executor: ExecutorName
-    requirements: RequirementClass
-    kind: str
-    """What it is, in the singular. Its page on the website is ``/KINDs/ID``."""
-    id: str
 
 
 class Kernel(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,8 +56,8 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     """
     reference_readers: ReferenceReaders = {}
     """How to find the blobs that the app's key-value pairs need. Those blobs are not deleted."""
-    storage_usage: Callable[[], Mapping[UserName, int]] = dict
-    """Returns the bytes that the app stores for each user. They count towards the user's quota."""
+    storage_kinds: Sequence[StorageKind] = ()
+    """What the app stores for users. It counts towards their quotas."""
     may_read_blob: Callable[[ExecutorName, Digest], bool] = lambda _executor, _digest: False
     """Returns whether an executor needs a blob for something other than a task."""
     check_token: Callable[[Token], Token | None] | None = None
@@ -108,12 +99,9 @@ class CompositeExtension:
             for extension in self._extensions
             for prefix, read in extension.reference_readers.items()
         }
-
-    def storage_usage(self) -> Counter[UserName]:
-        """Return the bytes that all apps together store for each user."""
-        return sum(
-            (Counter(extension.storage_usage()) for extension in self._extensions), Counter()
-        )
+        self.storage_kinds = [
+            kind for extension in self._extensions for kind in extension.storage_kinds
+        ]
 
     def list_running(self) -> Iterator[AppWork]:
         """Yield everything that apps run, other than tasks."""

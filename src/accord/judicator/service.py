@@ -33,7 +33,7 @@ from accord.judicator.handlers.dependencies import DependencyTracker
 from accord.judicator.handlers.environments import (
     REFERENCE_READERS,
     EnvironmentHandler,
-    environment_bytes,
+    describe_environment_storage,
 )
 from accord.judicator.handlers.executors import ExecutorAdminHandler
 from accord.judicator.handlers.form_answers import FormAnswerHandler
@@ -48,6 +48,7 @@ from accord.judicator.loop.leadership import Leadership
 from accord.judicator.loop.listener import LoopListener
 from accord.judicator.loop.routing import LeaderRouter, PeerChannel
 from accord.judicator.records.executors import ExecutorCache
+from accord.judicator.records.storage_kinds import StorageKind, StorageKinds
 from accord.judicator.records.storage_quota import UploadSpool
 from accord.judicator.records.transfer_meter import TransferMeter
 from accord.metrics import catalog
@@ -217,14 +218,18 @@ class JudicatorService(JudicatorStub):
         store.index_values(reference_readers)
         context.submissions.rules = extensions.submission_rules
         context.submissions.lacks_language = schedulability.lacks_language
-        context.storage.get_other_usage = lambda: sum(
-            (
-                assimilator.storage_usage()
-                for assimilator in assimilators.values()
-                if isinstance(assimilator, AppendAssimilator)
+        storage_kinds = [
+            describe_environment_storage(store),
+            *extensions.storage_kinds,
+            *(
+                StorageKind(
+                    name="results appended on the server", count_bytes=handler.storage_usage
+                )
+                for handler in assimilators.values()
+                if isinstance(handler, AppendAssimilator)
             ),
-            extensions.storage_usage() + environment_bytes(context.store),
-        )
+        ]
+        context.storage.kinds = StorageKinds(store, clock, storage_kinds, reference_readers)
 
         self.leader = LeaderJobs(
             context,

@@ -451,11 +451,11 @@ class StorageCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def storage(self, user: str) -> Storage:
-        """Return a user's storage use. The numbers may be a few seconds old."""
+        """Return a user's storage use, with its parts near the quota. It may be a few seconds old."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def all_storage(self) -> Storage:
-        """Return the storage use of the 1,000 users who store the most."""
+        """Return the storage use of the 1,000 users who store the most, with its parts."""
 
 
 @remote(KERNEL_SERVICE)

@@ -582,10 +582,12 @@ def test_executor_list_shows_credit_stalls_and_quarantine(accord, monkeypatch):
 
 def test_storage_shows_usage_and_the_warning(accord, monkeypatch):
     sizes = {"used": 900 << 20, "limit": 1 << 30, "tasks": 1 << 20, "files": 899 << 20}
+    steps = [{"purpose": "To list them", "command": "accord workspace list"}]
+    parts = [{"kind": "workspaces", "size": 899 << 20, "steps": steps}]
     payload = {
         "user": "ada",
         "warning": "You have stored too much.",
-        "items": [{"user": "ada", "uploads": 0, **sizes}],
+        "items": [{"user": "ada", "uploads": 0, "parts": parts, **sizes}],
         "disk_free": 3 << 30,
         "disk_size": 4 << 30,
         "disk_reserve": 200 << 20,
@@ -596,7 +598,8 @@ def test_storage_shows_usage_and_the_warning(accord, monkeypatch):
     assert code == 0
     assert "900 MiB  1 GiB" in out
     assert "3 GiB of 4 GiB are free on the disk. New tasks need more than 200 MiB." in out
-    assert out.endswith("You have stored too much.\n")
+    assert "nearly used up.\nYou have 899 MiB in workspaces." in out
+    assert out.endswith("accord workspace list --url http://127.0.0.1:9\n")
 
 
 @pytest.mark.parametrize("arguments", [(), ("01J", "--done"), ("01J", "--older-than", "1d")])

@@ -64,7 +64,7 @@ def test_every_page_renders_without_apps(kernel):
 def test_without_apps_a_teacher_starts_at_a_page_of_the_kernel(kernel):
     teacher = kernel.token("grace", Role.TEACHER)
     assert kernel.get("/", token=teacher).location == "/submit"
-    assert read_menu(kernel, teacher) == "Run, Tasks, Docs"
+    assert read_menu(kernel, teacher) == "Run, Tasks, Batches, Docs"
 
 
 def test_the_menu_has_one_section_per_job(auth_site):
@@ -72,7 +72,8 @@ def test_the_menu_has_one_section_per_job(auth_site):
     assert read_menu(auth_site, admin) == "Run, Tasks, Batches, Problems, Admin, Docs"
     assert read_menu(auth_site, user) == "Run, Tasks, Batches, Problems, Docs"
     assert (
-        read_menu(auth_site, auth_site.token("grace", Role.TEACHER)) == "Problems, Run, Tasks, Docs"
+        read_menu(auth_site, auth_site.token("grace", Role.TEACHER))
+        == "Problems, Run, Tasks, Batches, Docs"
     )
 
 
@@ -88,7 +89,8 @@ def test_the_menu_has_one_section_per_job(auth_site):
         (Role.TEACHER, "/upload-problem", "Problems", ""),
         (Role.SUBMITTER, "/scores", "Problems", ""),
         (Role.SUBMITTER, "/batches", "Batches", "Batches, Evaluations"),
-        (Role.TEACHER, "/batches", "Tasks", ""),
+        (Role.TEACHER, "/batches", "Batches", "Batches, Evaluations"),
+        (Role.TEACHER, "/storage", "Tasks", "Tasks, Workspaces, Dead letters, Storage"),
         (Role.TEACHER, "/api/swagger", "Docs", ""),
     ],
 )

@@ -11,6 +11,7 @@ from accord.core.model.ids import Digest, TokenId, UserName
 from accord.core.model.policy import Policy
 from accord.core.model.user import Role, Token, hash_token
 from accord.judicator.extension import ExtensionFactory, JudicatorExtension
+from accord.judicator.records.storage_kinds import StorageKind
 from accord.ports.store import KeyValue, ValueReferences
 from tests.support.judicator_harness import JudicatorHarness
 
@@ -80,7 +81,8 @@ def test_the_file_deleter_keeps_the_blobs_of_an_apps_values(tmp_path: Path) -> N
 
 
 def test_the_storage_usage_of_all_extensions_counts_for_the_user(tmp_path: Path) -> None:
-    extension = JudicatorExtension(storage_usage=lambda: {SAM: 1000})
+    kind = StorageKind(name="things", count_bytes=lambda: {SAM: 1000})
+    extension = JudicatorExtension(storage_kinds=[kind])
     world = world_with(tmp_path, extension, extension)
     world.work()
     assert world.judicator.storage(SAM).users[0].files == 2000

@@ -12,7 +12,7 @@ from tests.support.releases import RELEASES, RELEASES_DIR, find_changes, message
 from tests.support.releases.installation import COMMITS
 from tests.support.wire import METHODS, parse
 
-REMOVED_FIELDS = (".has_test_modes", "Workspace.secret")
+REMOVED_FIELDS = (".has_test_modes", "Workspace.secret", ".last_reruns.count")
 """Fields of documents that were removed on purpose, because nothing read them."""
 REMOVED_CALLS = ("keep_blob",)
 """Calls of older revisions that have been replaced."""

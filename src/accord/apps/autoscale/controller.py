@@ -37,8 +37,7 @@ from accord.core.scheduling.matching import (
 )
 from accord.judicator.context import JudicatorContext
 from accord.judicator.daemons.periodic import FailureBackoff, UptimeTracker
-from accord.judicator.extension import AppWork
-from accord.judicator.handlers.executors import ExecutorAdminHandler
+from accord.judicator.handlers.executors import AppWork, ExecutorAdminHandler
 from accord.system import logs
 
 MIN_PENDING_SECONDS = 0.5

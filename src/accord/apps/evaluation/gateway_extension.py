@@ -9,7 +9,7 @@ EVALUATION = GatewayExtension(
     pages=[pages.blueprint],
     menu=[
         MenuItem(
-            55, "Batches", "web.evaluation.index", "Evaluations", lambda who: who.sees_machines
+            55, "Batches", "web.evaluation.index", "Evaluations", lambda who: not who.is_student
         )
     ],
     includes={"batch.html": "batch_problems.html"},

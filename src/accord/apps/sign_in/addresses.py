@@ -110,7 +110,7 @@ class Addresses:
         raise Forbidden(
             f"{person.address} already has an account here. To show that it is yours, sign in once through "
             f"{state.issuer or 'the LMS or single sign-on that created it'}, then try this again. If you "
-            f"cannot, ask an administrator to run: accord admin confirm-address {person.address}"
+            f"cannot, ask an administrator to run: accord admin confirm-address {person.address} --data DIR"
         )
 
     def record_sign_in(self, person: Person, user: UserName) -> None:

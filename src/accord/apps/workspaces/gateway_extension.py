@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from accord.apps.workspaces import api, builds_api, mcp_tools, pages
+from accord.apps.workspaces import access, api, builds_api, mcp_tools, pages
 from accord.apps.workspaces.e2b import control, sandbox_app
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.gateway.extension import GatewayExtension, MenuItem
@@ -29,7 +29,13 @@ WORKSPACES = GatewayExtension(
     compat_apis=[control.blueprint],
     pages=[pages.blueprint],
     menu=[
-        MenuItem(25, "Tasks", "web.workspaces.index", "Workspaces", lambda who: who.sees_machines)
+        MenuItem(
+            25,
+            "Tasks",
+            "web.workspaces.index",
+            "Workspaces",
+            lambda who: not who.is_student or access.may_use_workspaces(),
+        )
     ],
     metrics=_collect_metrics,
     mcp_tools=mcp_tools.TOOLS,

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import shlex
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Annotated, Any, get_args
 
@@ -13,6 +14,7 @@ from accord.cli.errors import EXIT_USAGE, CliError, print_error
 from accord.cli.options import Json, Token, Url, parse_duration
 from accord.cli.output import escape_unprintable, print_json, print_table
 from accord.client import Batch, Client, Forbidden
+from accord.client.errors import hide_password
 from accord.client.model import UNFINISHED_STATUSES, TaskStatus
 from accord.core.model.units import format_size
 from accord.system.clock import SystemClock
@@ -21,7 +23,7 @@ DONE_STATUSES = [status for status in get_args(TaskStatus) if status not in UNFI
 
 
 def storage(json: Json = False, url: Url = None, token: Token = None) -> None:
-    """Show your storage usage and quota.
+    """Show your storage usage and quota, and what holds the space.
 
     Administrators see all users.
     """
@@ -41,7 +43,19 @@ def storage(json: Json = False, url: Url = None, token: Token = None) -> None:
     )
     print(f"\n{free} of {size} are free on the disk. New tasks need more than {reserve}.")
     if usage["warning"]:
-        print(escape_unprintable(usage["warning"]))
+        print("Your quota is nearly used up.")
+    for item in usage["items"]:
+        if item["user"] == usage["user"]:
+            _print_parts(item.get("parts", ()), url)
+
+
+def _print_parts(parts: Sequence[Mapping[str, Any]], url: str | None) -> None:
+    """Say what holds the caller's storage, with the commands that free it on the same server."""
+    option = f" --url {shlex.quote(hide_password(url))}" if url else ""
+    for part in parts:
+        print(escape_unprintable(f"You have {format_size(part['size'])} in {part['kind']}."))
+        for step in part["steps"]:
+            print(escape_unprintable(f"  {step['purpose']}: {step['command']}{option}"))
 
 
 def delete(

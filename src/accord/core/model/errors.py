@@ -76,7 +76,7 @@ class TooLarge(AccordError):
 
 
 class StorageFull(AccordError):
-    """There is not enough storage. Delete done tasks that you no longer need: accord delete --done"""
+    """There is not enough storage. To see what holds the space: accord user storage"""
 
     code = "storage_full"
 
@@ -139,7 +139,7 @@ class Conflict(Unavailable):
 
 
 class DiskFull(StorageFull, Unavailable):
-    """The disk of the server is full. Free up disk space, or delete done tasks: accord delete --done"""
+    """The disk of the server is full. Free up disk space, or delete stored data. See: accord user storage"""
 
 
 class PullFailed(AccordError):

@@ -135,7 +135,7 @@ def drop_for_quota(result: Result, needed_bytes: int, free_bytes: int, quota_byt
     """Return a successful result as ``output_limit``, without the files that its user has no room for."""
     message = (
         f"The output files need {format_size(needed_bytes)}, but only {format_size(free_bytes)} of your "
-        f"storage quota of {format_size(quota_bytes)} are free. Delete done tasks (accord delete --done), "
+        f"storage quota of {format_size(quota_bytes)} are free. Free some space (accord user storage), "
         "or ask the administrator to raise the quota (accord user set --storage), and retry."
     )
     dropped = tuple(path[:_MAX_PATH_CHARS] for path in [*result.output_files][:MAX_DROPPED_PATHS])

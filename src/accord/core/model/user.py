@@ -133,7 +133,7 @@ QUOTA_HOLD_RATIO = 1.25
 """Streams and graded results may exceed the quota by a quarter. Beyond that, the user's tasks are not sent
 to executors.
 """
-_PURGE_HINT = "Delete done tasks that you no longer need: accord delete --done"
+_STORAGE_HINT = "To see what holds the space, and how to free it: accord user storage"
 
 
 class DiskSpace(msgspec.Struct, frozen=True, kw_only=True):
@@ -172,6 +172,21 @@ class DiskSpace(msgspec.Struct, frozen=True, kw_only=True):
         return configured or min(self.size // DEFAULT_RESERVE_DIVISOR, MAX_DEFAULT_RESERVE_BYTES)
 
 
+class StorageStep(msgspec.Struct, frozen=True):
+    """A command that helps to free storage. ``purpose`` leads up to it, as in "To list them"."""
+
+    purpose: str
+    command: str
+
+
+class StoragePart(msgspec.Struct, frozen=True, kw_only=True):
+    """The bytes that one kind of thing, such as workspaces, takes of a user's quota."""
+
+    kind: str
+    size: int
+    steps: tuple[StorageStep, ...] = ()
+
+
 class UserStorage(msgspec.Struct, frozen=True, kw_only=True):
     """The bytes that one user has stored."""
 
@@ -183,17 +198,28 @@ class UserStorage(msgspec.Struct, frozen=True, kw_only=True):
     uploads: int = 0
     """The bytes of unfinished uploads."""
     limit: int = 0
+    parts: tuple[StoragePart, ...] = ()
+    """The same bytes by what holds them, the largest first. Empty unless that was measured."""
 
     @property
     def used(self) -> int:
         return self.tasks + self.files + self.uploads
 
     @property
+    def is_near_limit(self) -> bool:
+        return self.used >= QUOTA_WARNING_RATIO * self.limit
+
+    @property
+    def summary(self) -> str:
+        """A sentence that says how much the user has stored, and what holds it."""
+        parts = ", ".join(f"{format_size(part.size)} in {part.kind}" for part in self.parts)
+        usage = f"You have stored {self._describe_usage()}"
+        return f"{usage}: {parts}." if parts else f"{usage}."
+
+    @property
     def warning(self) -> str:
         """A warning if the user is near the quota, otherwise an empty string."""
-        if self.used < QUOTA_WARNING_RATIO * self.limit:
-            return ""
-        return f"You have stored {self._describe_usage()}. {_PURGE_HINT}"
+        return f"{self.summary} {_STORAGE_HINT}" if self.is_near_limit else ""
 
     def _describe_usage(self) -> str:
         return f"{format_size(self.used)} of the {format_size(self.limit)} that you can store"
@@ -216,7 +242,7 @@ class UserStorage(msgspec.Struct, frozen=True, kw_only=True):
                 else ""
             )
             raise StorageFull(
-                f"You have stored {self._describe_usage()}{detail}. {_PURGE_HINT}",
+                f"You have stored {self._describe_usage()}{detail}. {_STORAGE_HINT}",
                 used=self.used,
                 limit=self.limit,
             )
@@ -246,7 +272,8 @@ def check_space(space: DiskSpace, reserve: int, extra_bytes: int) -> None:
     if space.lacks_inodes(RESERVE_INODES):
         raise StorageFull(
             f"The disk of the server is nearly full: {space.free_inodes} inodes are free. New tasks are "
-            "rejected until files are deleted. Free up inodes, or delete done tasks: accord delete --done",
+            "rejected until files are deleted. Free up inodes, or delete stored data. "
+            "See: accord user storage",
             free=space.free,
             reserve=reserve,
         )
@@ -254,7 +281,7 @@ def check_space(space: DiskSpace, reserve: int, extra_bytes: int) -> None:
         raise StorageFull(
             f"The disk of the server is nearly full: {format_size(max(0, space.free))} are free, and "
             f"{format_size(reserve)} are reserved for results. New tasks are rejected until space is freed. "
-            "Free up disk space, or delete done tasks: accord delete --done",
+            "Free up disk space, or delete stored data. See: accord user storage",
             free=space.free,
             reserve=reserve,
         )

@@ -164,5 +164,5 @@ def explain_empty_pool(pool: str) -> str:
     option = f" --pool {pool}" if pool else ""
     return (
         f"There is no executor {describe_executors(pool)}, and no other may run this. An administrator "
-        f"can add one with a token from: accord token create --node executor{option}"
+        f"can add one with a token from: accord token create --node executor{option} --data DIR"
     )

@@ -380,11 +380,13 @@ def storage_out() -> StorageOut:
     judicator = current_services().judicator
     caller.require_role(Role.READER)
     own_usage = judicator.storage(caller.user)
-    visible_usage = judicator.all_storage() if caller.admin else own_usage
+    visible_usage = judicator.all_storage().users
+    if not caller.admin:  # only this list has the parts of a user who is far from the quota
+        visible_usage = tuple(u for u in visible_usage if u.user == caller.user) or own_usage.users
     return StorageOut(
         user=caller.user,
         warning=own_usage.users[0].warning,
-        items=[UserStorageOut.from_sources(usage) for usage in visible_usage.users],
+        items=[UserStorageOut.from_sources(usage) for usage in visible_usage],
         disk_free=own_usage.space.free,
         disk_size=own_usage.space.size,
         disk_reserve=own_usage.reserve,

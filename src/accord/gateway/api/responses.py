@@ -64,7 +64,7 @@ from accord.core.model.spec import (
     Toolchain,
 )
 from accord.core.model.task import NewTask, Scalar, Task, quorum_of
-from accord.core.model.user import UserStorage
+from accord.core.model.user import StoragePart, StorageStep, UserStorage
 from accord.core.scheduling.executor import (
     Credit,
     Executor,
@@ -277,6 +277,25 @@ class CreditOut(ApiDocument):
     owners: dict[str, float] = Field(description="The credit that each owner's executors earned.")
 
 
+class StorageStepOut(ApiDocument):
+    """A command that helps to free storage."""
+
+    SOURCES = (StorageStep,)
+
+    purpose: str
+    command: str
+
+
+class StoragePartOut(ApiDocument):
+    """The bytes that one kind of thing takes of a quota."""
+
+    SOURCES = (StoragePart,)
+
+    kind: str = Field(description="Its name for people, such as 'workspaces'.")
+    size: int
+    steps: list[StorageStepOut]
+
+
 class UserStorageOut(ApiDocument):
     """A user's storage usage, in bytes."""
 
@@ -290,6 +309,7 @@ class UserStorageOut(ApiDocument):
         description="Used by large inputs and results. Each counts once, however many tasks use it."
     )
     uploads: int = Field(description="Used by unfinished uploads.")
+    parts: list[StoragePartOut] = Field(description="'used' by what holds it, the largest first.")
 
 
 class StorageOut(BaseModel):
@@ -365,7 +385,9 @@ def read_content(judicator: Judicator, content: Content, start: int, size: int) 
     """
     if content.inline is not None:
         if is_damaged(content):
-            raise Corrupt("This file is damaged. Run 'accord admin verify-store' on the server.")
+            raise Corrupt(
+                "This file is damaged. Run 'accord admin verify-store --data DIR' on the server."
+            )
         return content.inline[start : start + size]
     try:
         return judicator.read_blob(content.digest, start, size)
@@ -373,7 +395,7 @@ def read_content(judicator: Judicator, content: Content, start: int, size: int) 
         raise NotFound(
             "This file was deleted. The outputs of a course's tasks, and of replicas whose result was not "
             "accepted, are kept for a limited time (policy.delete_delay). If it should still exist, run "
-            "'accord admin verify-store' on the server.",
+            "'accord admin verify-store --data DIR' on the server.",
             digest=content.digest,
         ) from error
 

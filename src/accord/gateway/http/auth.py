@@ -36,7 +36,7 @@ from accord.core.model.errors import (
 from accord.core.model.health import HealthProblem
 from accord.core.model.ids import TaskId, UserName, validate_name
 from accord.core.model.task import Task
-from accord.core.model.user import LOCAL_USER, Role, Token, hash_token
+from accord.core.model.user import LOCAL_USER, Role, Token, UserStorage, hash_token
 from accord.core.scheduling.activity import Backlog
 from accord.gateway.buffers import MemoryBudget, OverBudget
 from accord.gateway.http.deliveries import DeliveryReporter
@@ -101,8 +101,8 @@ class Services(msgspec.Struct, frozen=True, kw_only=True):
     ids: IdGenerator
     lookup_token: TokenCache
     """Returns the valid token with this SHA-256, if any. Cached for two seconds."""
-    storage_warning: Callable[[str], str]
-    """Returns the warning for a user who is close to the storage limit, otherwise ""."""
+    storage_near_limit: Callable[[str], UserStorage | None]
+    """Returns a user's storage if it is close to the limit, otherwise None."""
     acquire_request_slot: Callable[[UserName], ExitStack]
     """Takes one of the user's slots for long-lived requests. Raises TooManyRequests."""
     overview: Callable[[str], ClusterOverview]
@@ -172,6 +172,11 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
     def manages_cluster(self) -> bool:
         """True for administrators who may also see the machines."""
         return self.admin and self.sees_machines
+
+    @property
+    def is_student(self) -> bool:
+        """True for the members of a course who do not teach. Their menu has only what a course needs."""
+        return not self.sees_machines and not self.role.includes(Role.TEACHER)
 
     def require_role(self, role: Role) -> None:
         """Raise Forbidden unless the caller's role includes ``role``."""

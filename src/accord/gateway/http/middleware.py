@@ -150,8 +150,8 @@ def _after_request(response: Response) -> Response:
         response = _charge_response(response, user, services.response_bodies)
     status = response.status_code
     # Warn submitters before they reach their storage limit.
-    if status == 201 and user and (warning := services.storage_warning(user)):
-        response.headers[WARNING_HEADER] = warning
+    if status == 201 and user and (usage := services.storage_near_limit(user)):
+        response.headers[WARNING_HEADER] = usage.warning
     if level := "none" if services.settings.allows_no_sandbox else request_state.get("isolation"):
         response.headers["X-Accord-Isolation"] = level
     _add_cors_headers(current_request, response, services.settings.gateway)

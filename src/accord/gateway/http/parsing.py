@@ -54,7 +54,7 @@ _DRAIN_TIMEOUT_SECONDS = 10.0
 _CHUNK_BYTES = 64 * 1024
 _LINES_PER_YIELD = 1000
 """How many lines are read before other requests get a turn. As many blank lines take about a millisecond."""
-_REPEATABLE_PARAMETERS = frozenset({"status", "label"})
+_REPEATABLE_PARAMETERS = frozenset({"status", "label", "metadata"})
 MAX_DOCUMENT_BYTES = 4 << 20
 """The size limit for a JSON body or a form. File parts and blobs may be larger."""
 _SMALL_BODY_BYTES = 64 * 1024

@@ -22,17 +22,21 @@ _KERNEL_ITEMS = (
         lambda _: True,
         ("/batches", "/dead-letters", "/storage"),
     ),
-    MenuItem(30, "Tasks", "web.dead_letter_groups", "Dead letters", lambda who: who.sees_machines),
+    MenuItem(30, "Tasks", "web.dead_letter_groups", "Dead letters", lambda who: not who.is_student),
     MenuItem(
-        40, "Tasks", "web.storage", "Storage", lambda who: who.sees_machines and not who.admin
+        40,
+        "Tasks",
+        "web.storage",
+        "Storage",
+        lambda who: not (who.is_student or who.manages_cluster),
     ),
-    MenuItem(50, "Batches", "web.batches.index", "Batches", lambda who: who.sees_machines),
+    MenuItem(50, "Batches", "web.batches.index", "Batches", lambda who: not who.is_student),
     MenuItem(60, "Admin", "web.executors", "Executors", lambda who: who.manages_cluster),
     MenuItem(70, "Admin", "web.judicators", "Judicators", lambda who: who.manages_cluster),
     MenuItem(80, "Admin", "web.users.index", "Users", lambda who: who.manages_cluster),
     MenuItem(90, "Admin", "web.storage", "Storage", lambda who: who.manages_cluster),
     MenuItem(100, "Docs", "docs.page", "Guides", lambda _: True, ("/api",)),
-    MenuItem(110, "Docs", "web.api_start", "API", lambda who: who.sees_machines),
+    MenuItem(110, "Docs", "web.api_start", "API", lambda who: not who.is_student),
 )
 
 

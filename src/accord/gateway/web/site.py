@@ -6,7 +6,6 @@ Cross-site form posts are rejected by ``csrf``.
 from __future__ import annotations
 
 import re
-import shlex
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
@@ -57,6 +56,7 @@ from accord.gateway.http.csrf import SAFE_METHODS
 from accord.gateway.http.errors import error_response
 from accord.gateway.http.status import current_members, current_problems
 from accord.gateway.http.urls import site_path
+from accord.gateway.web import commands
 from accord.gateway.web.filters import FILTERS
 from accord.gateway.web.menu import MenuSection, build_menu
 from accord.gateway.web.pages import batches, forms, home, retry, run, sweep, task_list, users
@@ -73,6 +73,9 @@ for _name, _filter in {
     "label_status": label_status,
 }.items():
     blueprint.add_app_template_filter(_filter, _name)
+blueprint.add_app_template_filter(commands.add_url)
+blueprint.add_app_template_global(commands.site_url)
+blueprint.add_app_template_global(commands.find_data_dir)
 for _part in (batches, images, retry, sweep, task_list, users):
     blueprint.register_blueprint(_part.blueprint)
 
@@ -99,7 +102,7 @@ class Viewer(msgspec.Struct, frozen=True):
     can_submit: bool
     signed_in: bool
     quota_warning: str
-    """Advice for a user who is close to the storage quota."""
+    """What holds the storage of a user who is close to the quota."""
     menu: Sequence[MenuSection]
     can_see_machines: bool
     """True if the user may see the machines that run programs."""
@@ -129,7 +132,7 @@ def _current_viewer() -> Viewer | None:
         return None
     try:
         principal = current_caller()
-        warning = "" if is_outage else current_services().storage_warning(principal.user)
+        usage = None if is_outage else current_services().storage_near_limit(principal.user)
     except AccordError:  # the error page must render even if no judicator is reachable
         return None
     signed_in = is_token_required(current_services().settings.gateway)
@@ -138,7 +141,7 @@ def _current_viewer() -> Viewer | None:
         admin=principal.admin,
         can_submit=principal.role.includes(Role.SUBMITTER),
         signed_in=signed_in,
-        quota_warning=warning,
+        quota_warning=usage.summary if usage else "",
         menu=build_menu(principal),
         can_see_machines=principal.sees_machines,
         can_teach=principal.role.includes(Role.TEACHER),
@@ -254,13 +257,6 @@ def executors() -> PageResponse:
 
     judicator = current_services().judicator
     settings = current_services().settings
-    if settings.node.role:
-        joining = "cluster"
-    elif settings.judicator.join:
-        joining = "open"
-    else:
-        joining = "closed"
-
     return render_template(
         "executors.html",
         executors=rows,
@@ -270,8 +266,7 @@ def executors() -> PageResponse:
         else [],
         owners=owners,
         has_volunteers=any(executor.info.public for executor in visible),
-        joining=joining,
-        data_dir=shlex.quote(settings.data),
+        can_join=bool(settings.node.role or settings.judicator.join),
         now=judicator.ping().now,
         busy=slot_chart.utilization_by_executor(judicator.activity(True), visible),
     )

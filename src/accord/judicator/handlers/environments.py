@@ -16,11 +16,13 @@ from accord.core.model.installations import Installation, Installations
 from accord.core.model.result import Content
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import Environment, Environments
+from accord.core.model.user import StorageStep
 from accord.judicator.context import JudicatorContext
 from accord.judicator.records.dependency_files import (
     FILE_LIST_KEY_PREFIX,
     read_file_list_references,
 )
+from accord.judicator.records.storage_kinds import StorageKind
 from accord.judicator.records.toolchains import INSTALLATIONS_KEY, read_toolchain_references
 from accord.judicator.records.versioned import scan_all, update_value
 from accord.ports.judicator import EnvironmentCalls
@@ -143,6 +145,19 @@ def environment_bytes(store: KeyValueStore) -> Counter[UserName]:
     for entry in scan_all(store, ENVIRONMENT_KEY_PREFIX):
         usage[UserName(entry.name.split("/")[1])] += len(entry.value)
     return usage
+
+
+def describe_environment_storage(store: KeyValueStore) -> StorageKind:
+    """Return how environments count toward a quota, and how to delete them."""
+    return StorageKind(
+        name="environments",
+        count_bytes=lambda: environment_bytes(store),
+        prefix=ENVIRONMENT_KEY_PREFIX,
+        steps=(
+            StorageStep("To list them", "accord env list"),
+            StorageStep("To delete one", "accord env delete NAME"),
+        ),
+    )
 
 
 def _read_references(pair: KeyValue) -> ValueReferences:

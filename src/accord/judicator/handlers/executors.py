@@ -14,8 +14,8 @@ import msgspec
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ExecutorName, UserName
 from accord.core.scheduling.executor import Credit, Drains, Executor, ExecutorState, RemainingWork
+from accord.core.scheduling.matching import RequirementClass
 from accord.judicator.context import JudicatorContext
-from accord.judicator.extension import AppWork
 from accord.judicator.scheduler.messages import (
     ChangeExecutor,
     ChargeUsage,
@@ -29,6 +29,16 @@ _MAX_LISTED_IDS = 20
 
 _log = logs.get_logger("judicator")
 _replace = msgspec.structs.replace
+
+
+class AppWork(msgspec.Struct, frozen=True, kw_only=True):
+    """Something other than a task that an app runs on an executor."""
+
+    executor: ExecutorName
+    requirements: RequirementClass
+    kind: str
+    """What it is, in the singular. Its page on the website is ``/KINDs/ID``."""
+    id: str
 
 
 class ExecutorAdminHandler(ExecutorAdminCalls, ShareCalls, TransferCalls):

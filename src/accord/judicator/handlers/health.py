@@ -119,7 +119,8 @@ class HealthChecker:
         job_errors = (text for kind, text in failing.values() if kind is Corrupt)
         if damage := self._context.store.known_damage() or next(job_errors, ""):
             yield HealthProblem(
-                code="store_damaged", detail=f"{damage} Run: accord admin verify-store."
+                code="store_damaged",
+                detail=f"{damage} On the server, run: accord admin verify-store --data DIR",
             )
 
     def _check_executors(self) -> list[HealthProblem]:

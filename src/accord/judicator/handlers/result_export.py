@@ -101,7 +101,9 @@ def _read_stdout(result: Result | None, blobs: BlobStore) -> tuple[str | None, b
 def read_content(content: Content, blobs: BlobStore, size: int | None = None) -> Iterator[bytes]:
     """Yield up to ``size`` bytes of the content in chunks. Raises NotFound or Corrupt."""
     if is_damaged(content):
-        raise Corrupt("An output is damaged. Run 'accord admin verify-store' on the server.")
+        raise Corrupt(
+            "An output is damaged. Run 'accord admin verify-store --data DIR' on the server."
+        )
     if content.inline is not None:
         yield content.inline[:size]
     else:

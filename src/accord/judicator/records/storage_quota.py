@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from cachetools import LRUCache
+from msgspec.structs import replace
 
 from accord.config import JudicatorSettings
 from accord.core.cluster.node_identity import EXECUTOR, PUBLIC_ROLE
@@ -43,6 +44,7 @@ from accord.core.model.user import (
     strip_account_suffix,
 )
 from accord.judicator.records.blob_ledger import BlobLedger
+from accord.judicator.records.storage_kinds import StorageKinds
 from accord.ports.blobs import SmallBlob
 from accord.ports.clock import Clock
 from accord.ports.judicator import StorageCalls, UploadCalls
@@ -112,8 +114,8 @@ class StorageQuota(StorageCalls):
 
         self.get_upload_usage: Callable[[], Mapping[UserName, int]] = dict
         """Returns the bytes of unfinished uploads by user."""
-        self.get_other_usage: Callable[[], Counter[UserName]] = Counter
-        """Returns the bytes by user that are neither tasks nor blobs. They count as files."""
+        self.kinds = StorageKinds(store, clock)
+        """What users store besides tasks. It counts as files."""
         self.observe_refusal: Callable[[UserName, int], None] = lambda _user, _size: None
         """Called with the user and the bytes, whenever a quota refuses them."""
 
@@ -139,9 +141,8 @@ class StorageQuota(StorageCalls):
         """Measure usage. Returns 0, to wait for the next interval."""
         started_at = self._clock.monotonic()
         if started_at >= self._next_scan_at:
-            self._other_bytes = (
-                self.get_other_usage()
-            )  # this can be slow, so it runs without the lock
+            # This can be slow, so it runs without the lock.
+            self._other_bytes = self.kinds.count_bytes()
             pause = RESCAN_BACKOFF_FACTOR * (self._clock.monotonic() - started_at)
             self._next_scan_at = started_at + min(pause, MAX_RESCAN_PAUSE_SECONDS)
         with self._lock:
@@ -211,12 +212,18 @@ class StorageQuota(StorageCalls):
 
     def storage(self, user: str) -> Storage:
         self._measure_if_stale()
-        return self._storage_of({UserName(user)})
+        storage = self._storage_of({UserName(user)})
+        # Every page asks for this, and only a warning needs the parts.
+        return self._add_parts(storage) if storage.users[0].is_near_limit else storage
 
     def all_storage(self) -> Storage:
         self._measure_if_stale()
         uploaders = {*self.get_upload_usage()}
-        return self._storage_of(self._list_users() | uploaders)
+        return self._add_parts(self._storage_of(self._list_users() | uploaders))
+
+    def _add_parts(self, storage: Storage) -> Storage:
+        users = (replace(usage, parts=self.kinds.divide(usage)) for usage in storage.users)
+        return replace(storage, users=tuple(users))
 
     def _storage_of(self, names: set[UserName]) -> Storage:
         space = self._space or DiskSpace(free=0, size=0)

@@ -21,8 +21,10 @@ import e2b
 import httpx
 import pytest
 from e2b_code_interpreter import Sandbox
+from playwright.sync_api import Browser, expect
 
 from accord.client import Client
+from tests.support.browser import launch_browser, open_page, sign_in
 from tests.support.command_line import accord
 from tests.support.images import MARKER, MARKER_PATH, build_image, entry, push_image, run_registry
 from tests.support.requirements import NODE_MODULES, require
@@ -113,6 +115,46 @@ def token(
     }.items():
         monkeypatch.setenv(f"E2B_{name}", value)
     return secret
+
+
+@pytest.fixture
+def browser() -> Iterator[Browser]:
+    yield from launch_browser()
+
+
+def test_the_page_and_the_command_say_what_runs_now(server, token, browser):
+    cell = "import os, time\nwhile not os.path.exists('go'): time.sleep(0.05)\n1 / 0"
+    with (
+        ThreadPoolExecutor() as threads,
+        Sandbox.create(metadata={"rollout": "16"}),
+        Sandbox.create(metadata={"rollout": "17"}) as box,
+    ):
+        command = box.commands.run("cat # waits", background=True, stdin=True)
+        execution = threads.submit(box.run_code, cell)
+
+        for page in open_page(browser, server):
+            sign_in(page, token)
+            page.goto("/workspaces")
+            page.get_by_label("Metadata").fill("rollout:17")
+            page.get_by_role("button", name="Filter").click()
+            expect(page.locator("#workspaces tbody tr")).to_have_count(1)
+            page.get_by_role("link", name=box.sandbox_id).click()
+            expect(page.locator("#running pre")).to_have_text(["cat # waits", cell])
+
+            shown = accord(server, "workspace", "show", box.sandbox_id, ACCORD_TOKEN=token)
+            assert b"running    cat # waits  (since 20" in shown.stdout
+            assert b"running    cell: import os, time" in shown.stdout
+            assert b"metadata   rollout:17" in shown.stdout
+
+            command.kill()
+            box.files.write("go", "")
+            assert execution.result().error.name == "ZeroDivisionError"
+            expect(page.locator("#running")).to_contain_text("No command or cell is running")
+            expect(page.locator("#commands")).to_contain_text("raised ZeroDivisionError")
+
+            box.kill()
+            expect(page.locator("#workspace .status")).to_have_text("deleted")
+            expect(page.get_by_text("Delete…")).to_be_hidden()
 
 
 def test_commands_files_terminals_and_code_work():

@@ -191,7 +191,7 @@ def test_drained_executor_that_is_needed_while_cut_off_resumes_on_its_return(lab
 
     lab.world.judicator.context.loop.call(Disconnect(machine.info.name, machine.info.registration))
     lab.world.pass_time(LEASE_SECONDS / 3)
-    assert lab.world.judicator.executors() == []
+    assert lab.world.executor("lab-1").state is ExecutorState.LOST
     lab.world.add()
     lab.world.pass_time(2 * SCALE_UP_SECONDS)
 

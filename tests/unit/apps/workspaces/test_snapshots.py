@@ -6,7 +6,6 @@ from accord.apps.workspaces.build_cache import BuildCache
 from accord.apps.workspaces.e2b.common import UPLOAD_PATH, UPLOADS_NAME
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.judicator import snapshots
-from accord.apps.workspaces.judicator.handler import count_document_bytes
 from accord.apps.workspaces.model import BUILD_CACHE_NAME, Setup, Snapshot
 from accord.core.model.errors import Invalid
 from accord.core.model.serialization import encode
@@ -92,11 +91,11 @@ def test_the_sweep_corrects_usage_but_loses_no_concurrent_write(site, sweep):
     site.store.put_if_absent(snapshots.USAGE_PREFIX + "gone", b"1024")
     for _ in range(3):
         sweep.run(0)
-    assert count_document_bytes(site.store) == {LOCAL_USER: 600 * KIB}
+    assert site.judicator.context.storage.kinds.count_bytes() == {LOCAL_USER: 600 * KIB}
     put(site, "behind-the-sweep")
     put(site, "unswept")
     sweep.run(0)
-    assert count_document_bytes(site.store) == {LOCAL_USER: 602 * KIB}
+    assert site.judicator.context.storage.kinds.count_bytes() == {LOCAL_USER: 602 * KIB}
 
 
 def test_deleting_a_template_frees_the_steps_that_it_used_last(site):

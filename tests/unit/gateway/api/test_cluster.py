@@ -184,8 +184,8 @@ def test_user_near_the_storage_limit_is_warned_then_rejected(
     limit(0.9)
     response = site.post("/api/v1/tasks", json=HELLO)
     assert response.status_code == 201
-    assert "accord delete --done" in response.headers["Accord-Warning"]
-    assert response.headers["Accord-Warning"] in site.get("/tasks").text
+    assert "accord user storage" in response.headers["Accord-Warning"]
+    assert "in tasks and batches. <a" in site.get("/tasks").text
     limit(1.1)
     refused = site.post("/api/v1/tasks", json=HELLO)
     assert (refused.status_code, (refused.json or {})["code"]) == (507, "storage_full")

@@ -103,7 +103,7 @@ def test_a_drain_outlasts_missed_leases_and_leaders(
     for _ in range(missed_leases):
         machine.hello()
         world.pass_time(16)
-        assert world.judicator.executors() == []
+        assert [executor.state for executor in world.judicator.executors()] == [ExecutorState.LOST]
     if has_new_leader:
         world.reload()
 

@@ -106,7 +106,9 @@ def test_upload_over_quota_is_rejected_and_discarded(clock: FakeClock, tmp_path:
     uploads.write_blob("user/ann/1", 0, b"1234")
     uploads.commit_blob("user/ann/1", "ann")
     uploads.write_blob("user/ann/2", 0, b"123456")
-    with pytest.raises(StorageFull, match=r"You have stored 16 KiB of the 16 KiB .*accord delete"):
+    with pytest.raises(
+        StorageFull, match=r"You have stored 16 KiB of the 16 KiB .*accord user storage"
+    ):
         uploads.write_blob("user/ann/3", 0, b"7")
     with pytest.raises(StorageFull):
         uploads.write_blob("user/ann/2", 6, b"7")

@@ -47,7 +47,9 @@ def exceed_quota(world: JudicatorHarness, user: UserName = ADA) -> None:
 
 def test_user_over_quota_is_rejected_with_advice(world: JudicatorHarness) -> None:
     exceed_quota(world)
-    with pytest.raises(StorageFull, match=r"You have stored 10\d.* of the 64 KiB .*accord delete"):
+    with pytest.raises(
+        StorageFull, match=r"You have stored 10\d.* of the 64 KiB .*accord user storage"
+    ):
         world.add(user=ADA)
     with pytest.raises(StorageFull):
         world.judicator.create_batch(make_template(ADA))
@@ -113,7 +115,7 @@ def test_by_default_a_user_has_a_quarter_of_the_disk(tmp_path: Path) -> None:
 def test_from_four_fifths_of_the_limit_on_a_user_is_warned(world: JudicatorHarness) -> None:
     assert world.judicator.storage(ADA).users[0].warning == ""
     exceed_quota(world)
-    assert "accord delete --done" in world.judicator.storage(ADA).users[0].warning
+    assert "in tasks and batches" in world.judicator.storage(ADA).users[0].warning
 
 
 def test_a_nearly_full_disk_refuses_new_tasks_alone(tmp_path: Path) -> None:

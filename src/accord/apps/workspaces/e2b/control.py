@@ -254,7 +254,8 @@ def list_sandboxes() -> Response:
     """List the caller's sandboxes."""
     get = request.args.get
     # The client encodes each key and value once more than a query needs.
-    metadata = {unquote(unquote(k)): unquote(unquote(v)) for k, v in parse_qsl(get("metadata", ""))}
+    pairs = parse_qsl("&".join(request.args.getlist("metadata")))
+    metadata = {unquote(unquote(key)): unquote(unquote(value)) for key, value in pairs}
     states = (get("state") or ("running,paused" if "/v2/" in request.path else "running")).split(
         ","
     )

@@ -10,7 +10,7 @@ from accord.apps.workspaces.judicator.handler import (
     REFERENCE_READERS,
     DeleteExpired,
     WorkspaceHandler,
-    count_document_bytes,
+    list_storage_kinds,
 )
 from accord.apps.workspaces.judicator.refusals import describe_refusals
 from accord.apps.workspaces.judicator.relay import Relay
@@ -66,7 +66,7 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
             EndLostAccess(kernel, handler),
         ],
         reference_readers=REFERENCE_READERS,
-        storage_usage=functools.partial(count_document_bytes, store),
+        storage_kinds=list_storage_kinds(store),
         may_read_blob=handler.may_read_blob,
         list_running=handler.list_running,
         describe_warnings=functools.partial(describe_refusals, store),

@@ -43,7 +43,21 @@ def index(error: str = "") -> str:
         pools=judicator.pool_assignments().users,
         search=search,
         error=error,
+        format_gib=_format_gib,
     )
+
+
+def _format_gib(size: int) -> str:
+    """Return the shortest number of GiB that the form would save as these bytes.
+
+    >>> [_format_gib(round(gib * _GIB)) for gib in (0.01, 0, 50, 1e-9)]
+    ['0.01', '0', '50', '0.000000001']
+    """
+    for decimals in range(10):
+        text = f"{size / _GIB:.{decimals}f}"
+        if round(float(text) * _GIB) == size:
+            return text
+    return f"{size / _GIB:.10f}"  # a byte is more than the last of these digits
 
 
 @blueprint.post("/<name>")
