@@ -71,7 +71,7 @@ def test_a_workspace_that_fills_the_quota_is_named_and_never_taken_for_tasks(aut
     judicator.set_quotas(User(name=ADA, storage=MIB))
     digest, size = judicator.context.blobs.put([bytes(MIB)], ADA)
     create(auth_site, setup=Setup(layers=(Content(digest=digest, size=size),)))
-    auth_site.pass_time(2)
+    auth_site.pass_time(11)  # the gateway caches the banner for ten seconds
     judicator.context.storage.run(0.0)
 
     banner = auth_site.get("/tasks", token=token).text
