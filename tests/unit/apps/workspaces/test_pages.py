@@ -7,6 +7,8 @@ from accord.apps.workspaces.model import Setup, Workspace, owner_key
 from accord.core.model.ids import ExecutorName, UserName
 from accord.core.model.result import Content
 from accord.core.model.user import Role, User
+from tests.support.judicator_harness import JudicatorHarness
+from tests.support.judicator_helpers import make_task_request
 from tests.support.workspaces import WorkspaceWorld
 
 ADA = UserName("ada")
@@ -64,14 +66,13 @@ def test_a_workspace_keeps_its_executor_from_being_safe_to_stop(tmp_path):
     assert not world.judicator.drains().by_executor[name].counts
 
 
-def test_a_workspace_that_fills_the_quota_is_named_and_never_taken_for_tasks(auth_site):
+def test_a_workspace_that_fills_the_quota_is_named(auth_site):
     token = auth_site.token("ada", Role.SUBMITTER)
     judicator = auth_site.judicator
-    auth_site.submit(token)
+    judicator.add([make_task_request(user=ADA)])
     judicator.set_quotas(User(name=ADA, storage=MIB))
     digest, size = judicator.context.blobs.put([bytes(MIB)], ADA)
     create(auth_site, setup=Setup(layers=(Content(digest=digest, size=size),)))
-    auth_site.pass_time(11)  # the gateway caches the banner for ten seconds
     judicator.context.storage.run(0.0)
 
     banner = auth_site.get("/tasks", token=token).text
@@ -80,7 +81,18 @@ def test_a_workspace_that_fills_the_quota_is_named_and_never_taken_for_tasks(aut
     assert "accord workspace delete ID --url http://" in advice
     assert "--done" not in banner + advice
 
-    # Its files stay charged until the collector has seen the deletion.
-    judicator.channel.call(WorkspaceCalls.delete_workspace, BOX)
-    auth_site.pass_time(2)
-    assert "--done" not in auth_site.get("/storage", token=token).text
+
+def test_the_files_of_a_deleted_workspace_are_not_taken_for_tasks(tmp_path):
+    world = JudicatorHarness(tmp_path)
+    digest, size = world.judicator.context.blobs.put([bytes(MIB)], ADA)
+    create(world, setup=Setup(layers=(Content(digest=digest, size=size),)))
+
+    def find_largest_kind():
+        world.clock.advance(2)
+        return world.judicator.all_storage().users[0].parts[0].kind
+
+    assert find_largest_kind() == "workspaces"
+
+    # They stay charged until the collector has seen the deletion.
+    world.judicator.channel.call(WorkspaceCalls.delete_workspace, BOX)
+    assert find_largest_kind() == "changes of the last minute"
