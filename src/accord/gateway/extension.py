@@ -13,6 +13,7 @@ from flask import Blueprint, current_app
 from flask_openapi3.blueprint import APIBlueprint
 
 from accord.config import Settings
+from accord.core.lifecycle.batch import BatchView
 from accord.gateway.http.auth import Caller, Services, TaskPolicy
 from accord.metrics.catalog import MetricSample
 
@@ -45,6 +46,22 @@ class McpTool(msgspec.Struct, frozen=True, kw_only=True):
     required: Sequence[str]
     call: Callable[[Mapping[str, Any]], str]
     """The tool's function, which takes the arguments, and returns text. May raise AccordError."""
+
+
+class BatchGroup(msgspec.Struct, frozen=True, kw_only=True):
+    """One or more batches that are a single thing to their user, such as an evaluation that was resumed.
+
+    The website lists and shows them as one. They are cancelled and deleted together.
+    """
+
+    parts: Sequence[BatchView]
+    """Oldest first. The first one's ID stands for the group."""
+    whole: BatchView
+    """The first part, with the status and the counts of the whole group."""
+    template: str
+    """The group's page, which extends ``batch.html``."""
+    keeps_tasks: bool
+    """True if a task can be deleted only together with the group."""
 
 
 class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,6 +102,8 @@ class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     """A batch or task with one of these sets of labels scores programs. The website shows their verdicts as
     results, not as failures, and does not offer to retry them.
     """
+    find_batch_group: Callable[[BatchView], BatchGroup | None] = lambda _: None
+    """Returns a batch's group, or None if the batch is not the app's. All parts have the same owner."""
     metrics: Callable[[], Iterable[MetricSample]] = tuple
     """Returns the app's samples during a request for ``/metrics``. May raise AccordError."""
     task_policy: TaskPolicy | None = None
@@ -99,6 +118,11 @@ def current_extensions() -> Sequence[GatewayExtension]:
     """Return the extensions of the application that handles the current request."""
     extensions: Sequence[GatewayExtension] = current_app.extensions[EXTENSIONS_KEY]
     return extensions
+
+
+def find_batch_group(view: BatchView) -> BatchGroup | None:
+    """Return the group of a batch, if an app has one for it. Raises AccordError."""
+    return next(filter(None, (app.find_batch_group(view) for app in current_extensions())), None)
 
 
 def is_scoring(labels: Mapping[str, str]) -> bool:

@@ -19,6 +19,8 @@ NO_CODE_COUNT_LABEL = "no_code"
 SKIPPED_COUNT_LABEL = "skipped"
 COPY_COUNT_LABEL = "copies"
 """The number of equal replies that a task judges, if there are several."""
+STAGE_LABEL = "stage"
+"""The label of a call's batch that does not decide whether replies pass, but only their partial credit."""
 FOLLOWS_LABEL = "follows"
 """The label of a batch in which samples are judged again. Its value is the id of the first batch."""
 

@@ -19,8 +19,9 @@ from accord.grader.formats.encodings import to_builtins
 from accord.grader.formats.fields import Document, FieldPaths, Row, select_problem_fields
 from accord.grader.formats.interaction import TRANSCRIPTS_MESSAGE
 from accord.grader.formats.problems import read_id, read_problem
-from accord.grader.labels import Call
+from accord.grader.labels import STAGE_LABEL, Call
 from accord.grader.memo import Memo
+from accord.grader.notes import ReplyNote, attach_notes
 from accord.grader.options import ReadOptions, TaskOptions
 from accord.grader.replies.extraction import Code
 from accord.grader.replies.messages import Reply
@@ -32,6 +33,7 @@ from accord.grader.replies.reasoning import (
 )
 from accord.grader.session import Session
 from accord.grader.tasks.builder import ProgramToJudge
+from accord.grader.tasks.contents import Fields
 from accord.grader.tasks.kinds.base import Stage
 from accord.grader.tasks.problem import Problem
 from accord.grader.trials.decisions import Decision, Flaw, find_declared_flaws
@@ -197,6 +199,7 @@ class RewardPipeline:
     ) -> dict[int, Reward]:
         rewards: dict[int, Reward] = {}
         problems: dict[int, Problem] = {}
+        names: dict[int, str] = {}
         all_replies = {}
         converter = RowConverter()
         for index, row in rows.items():
@@ -207,7 +210,9 @@ class RewardPipeline:
             all_replies[index] = self._open_reasoning(document, reply)
             if isinstance(problem, Problem):
                 problems[index] = problem
+                names[index] = problem.name
             else:
+                names[index] = read_id(Row(document, self._options.fields, reply_name))
                 rewards[index] = self._skip_or_raise(index, problem)
 
         self._check(self, problems.values())
@@ -234,7 +239,8 @@ class RewardPipeline:
         labels = call.build_batch_labels(
             replies=len(rows), no_code=statuses.count("no_code"), skipped=statuses.count("skipped")
         )
-        results = self._judge(programs, call, labels if len(rows) > 1 else {})
+        notes = _note_replies_without_task(rewards, names)
+        results = self._judge(programs, call, labels if len(rows) > 1 else {}, notes)
         for index, credit in results.items():
             rewards[index] = self._build_reward(programs[index], credit)
         return rewards | self._reject_problems(problems, results)
@@ -338,15 +344,17 @@ class RewardPipeline:
         self._warnings.get(message, lambda: log.warning("%s", message))
 
     def _judge(
-        self, programs: Mapping[int, ProgramToJudge], call: Call, batch_labels: Mapping[str, str]
+        self,
+        programs: Mapping[int, ProgramToJudge],
+        call: Call,
+        batch_labels: Mapping[str, str],
+        notes: Sequence[ReplyNote],
     ) -> dict[int, Credit]:
         """Return what each program has earned, by its index. Equal programs run once."""
         groups = _group_equal_programs(programs)
         distinct = [programs[group[0]] for group in groups]
         builder = self._session.builder
-        tasks = list(map(builder.build, distinct))
-        for task, group in zip(tasks, groups, strict=True):
-            task["labels"] |= call.build_task_labels(copies=len(group))
+        tasks = self._build_tasks(distinct, groups, call, notes)
         runs = self._reader.read_all(
             distinct, self._session.runner.run(call.name, tasks, batch_labels)
         )
@@ -360,16 +368,40 @@ class RewardPipeline:
             for run in runs
         ]
         if is_partial:
-            results = self._add_partial_credit(f"{call.name}, partial credit", results)
+            results = self._add_partial_credit(results, groups, call)
         return {
             index: credit for group, credit in zip(groups, results, strict=True) for index in group
         }
 
-    def _add_partial_credit(self, name: str, first: Sequence[Credit]) -> list[Credit]:
-        """Run the second tasks as a batch with this name."""
+    def _build_tasks(
+        self,
+        programs: Sequence[ProgramToJudge],
+        groups: Sequence[list[int]],
+        call: Call,
+        notes: Sequence[ReplyNote] = (),
+    ) -> list[Fields]:
+        """Return a task for each program. ``groups`` has the indexes of the replies that each stands for."""
+        tasks = list(map(self._session.builder.build, programs))
+        for task, group in zip(tasks, groups, strict=True):
+            task["labels"] |= call.build_task_labels(copies=len(group))
+
+        copies = [ReplyNote("equal", group) for group in groups if len(group) > 1]
+        attach_notes([*notes, *copies], [task["labels"] for task in tasks])
+        return tasks
+
+    def _add_partial_credit(
+        self, first: Sequence[Credit], groups: Sequence[list[int]], call: Call
+    ) -> list[Credit]:
+        """Run the second tasks. Each credit is that of one group of equal replies."""
         plans = [plan_second_task(credit, self._options.task) for credit in first]
         programs = [plan for plan in plans if isinstance(plan, ProgramToJudge)]
-        outcomes = self._session.runner.run(name, list(map(self._session.builder.build, programs)))
+        pairs = zip(groups, plans, strict=True)
+        failed_groups = [group for group, plan in pairs if isinstance(plan, ProgramToJudge)]
+        tasks = self._build_tasks(programs, failed_groups, call)
+
+        # With labels, a single task would get a batch, which takes more requests.
+        labels = call.labels | {STAGE_LABEL: "partial credit"} if len(tasks) > 1 else {}
+        outcomes = self._session.runner.run(f"{call.name}, partial credit", tasks, labels)
         runs = iter(self._reader.read_all(programs, outcomes))
         return [
             plan if isinstance(plan, Credit) else add_second_task(credit, next(runs))
@@ -440,6 +472,21 @@ def _group_equal_programs(programs: Mapping[int, ProgramToJudge]) -> list[list[i
         by_code = by_problem.setdefault((program.problem.name, program.problem.digest), {})
         by_code.setdefault(program.code.text, []).append(index)
     return [group for by_code in by_problem.values() for group in by_code.values()]
+
+
+def _note_replies_without_task(
+    rewards: Mapping[int, Reward], problem_names: Mapping[int, str]
+) -> list[ReplyNote]:
+    """Return a note for each problem and reason, given the rewards of the replies that run no task."""
+    groups: dict[tuple[RewardStatus, str, str], list[int]] = {}
+    for index, reward in sorted(rewards.items()):
+        # Unlike its reason, the feedback for a reply without code does not mention isolation.
+        reason = reward.feedback or reward.reason
+        groups.setdefault((reward.status, problem_names[index], reason), []).append(index)
+    return [
+        ReplyNote("skipped" if status == "skipped" else "no code", indexes, problem, reason)
+        for (status, problem, reason), indexes in groups.items()
+    ]
 
 
 def _label(reward: Reward, unisolated_reason: str) -> Reward:

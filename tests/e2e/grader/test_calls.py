@@ -69,7 +69,9 @@ def test_the_page_of_a_call_agrees_with_its_rewards(server, client):
     page = read_page(server, f"/batches/{client.get(rewards[0].task_id).batch}")
     assert "Passed all tests 50.0% 3 of 6 replies Not counted 1 reply" in page
     assert "Wrong answer 2 No code 1" in page
-    assert f"first 2 of 4 {rewards[2].reason} Reply 2 (and 1 equal) second 1 of 1" in page
+    assert f"first 2 of 5 {rewards[2].reason} Wrong answer: replies 2 = 3" in page
+    assert "No code: reply 5 Passed: replies 0 = 4 second 1 of 1" in page
+    assert f"{rewards[6].reason} Skipped: reply 6" in page
     assert "on-page" not in read_page(server, "/evaluations")
 
 
@@ -92,5 +94,15 @@ def test_a_resubmitted_reply_counts_once_on_the_page_of_its_call(server, client,
     )
     grader.grade_batch([ROW] * 3, [HALF_RIGHT, RIGHT, RIGHT])
     later, first = client.batches(label=["grader:resubmitted"])
-    assert re.search("2 of 3 replies.*judged again", read_page(server, f"/batches/{first.id}"))
-    assert "first batch has the score" in read_page(server, f"/batches/{later.id}")
+    assert re.search("in 2 runs.*2 of 3 replies", read_page(server, f"/batches/{first.id}"))
+    assert httpx.get(f"{server.url}/batches/{later.id}").headers["Location"].endswith(first.id)
+
+
+def test_the_batch_for_partial_credit_has_the_reason_of_each_reply(server, client):
+    row = {"id": "add", "tests": ["assert add(1, 1) == 2", "assert add(1, 2) == 3"]}
+    replies = [f"def add(a, b):\n    return {value}" for value in (3, 4, 3)]
+    Grader(server.url, name="staged", partial_credit=True).grade_batch([row] * 3, replies)
+    stage, _ = client.batches(label=["grader:staged"])
+    page = read_page(server, f"/batches/{stage.id}")
+    assert "returned 3, expected 2. Wrong answer: replies 0 = 2" in page
+    assert "returned 4, expected 2. Wrong answer: reply 1" in page

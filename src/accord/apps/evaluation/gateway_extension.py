@@ -1,6 +1,7 @@
 """What evaluations add to the gateway."""
 
 from accord.apps.evaluation import pages
+from accord.apps.evaluation.groups import find_group
 from accord.apps.evaluation.labels import BATCH_LABELS
 from accord.gateway.extension import GatewayExtension, MenuItem
 from accord.grader.labels import GRADER_LABELS
@@ -12,6 +13,7 @@ EVALUATION = GatewayExtension(
             55, "Batches", "web.evaluation.index", "Evaluations", lambda who: not who.is_student
         )
     ],
-    includes={"batch.html": "batch_problems.html"},
+    includes={"task.html#result": "task_without_code.html"},
+    find_batch_group=find_group,
     scoring_labels=[BATCH_LABELS, GRADER_LABELS],
 )

@@ -7,11 +7,11 @@ finds the same batches, and submits only what they lack.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 
-import msgspec
-
-from accord.cli.progress import ProgressDisplay, ProgressState, batch_progress
+from accord.apps.evaluation.reports import NOT_JUDGED, count_verdicts
+from accord.cli.progress import ProgressDisplay, ProgressState
 from accord.cli.user.batch import report_reruns
 from accord.client import Batch, Client
 from accord.grader.labels import FOLLOWS_LABEL
@@ -31,13 +31,14 @@ class Judge:
         builder: TaskBuilder,
         key: str,
         name: str,
-        create_progress: Callable[[], ProgressDisplay],
+        progress: ProgressDisplay,
     ) -> None:
         self._client = client
         self._builder = builder
         self._key = key
         self._name = name
-        self._create_progress = create_progress
+        self._progress = progress
+        self._state: ProgressState | None = None
         self.batch_ids: list[str] = []
         """The batches so far, in order."""
 
@@ -46,6 +47,16 @@ class Judge:
 
         Jobs that an earlier run of the command left without a verdict go into a further batch.
         """
+        try:
+            outcomes = self._run_batches(jobs, labels)
+            self._state = _count_outcomes(outcomes, self._state.rate if self._state else 0.0)
+        finally:
+            self._progress.finish(self._state)
+        return outcomes
+
+    def _run_batches(
+        self, jobs: Sequence[ProgramToJudge], labels: Mapping[str, str]
+    ) -> list[SampleResult]:
         outcomes = [NOT_SUBMITTED] * len(jobs)
 
         # The batch's page lists consecutive tasks as one problem, but a file may have them in any order.
@@ -63,7 +74,7 @@ class Judge:
             )
             self.batch_ids.append(batch.id)
 
-            self._complete(batch, [jobs[n] for n in pending])
+            self._complete(batch, [jobs[n] for n in pending], total=len(jobs))
             for line in self._client.batch_results(batch.id, preview=True):
                 outcomes[pending[line["index"]]] = read_outcome(line)
 
@@ -74,24 +85,44 @@ class Judge:
             labels = {FOLLOWS_LABEL: batch.id, **labels}
         return outcomes
 
-    def _complete(self, batch: Batch, jobs: Sequence[ProgramToJudge]) -> None:
-        """Submit the jobs that the batch lacks, and wait until it is done."""
-        progress = self._create_progress()
+    def _complete(self, batch: Batch, jobs: Sequence[ProgramToJudge], total: int) -> None:
+        """Submit the jobs that the batch lacks, and wait until it is done.
 
-        def state_of(batch: Batch) -> ProgressState:
-            return msgspec.structs.replace(
-                batch_progress(batch), total=len(jobs), total_is_final=True, status="samples"
+        ``total`` also counts the samples that earlier batches have judged.
+        """
+
+        def show_progress(batch: Batch) -> None:
+            # The batch's own counts of verdicts would call a sample without code a runtime error.
+            judged = total - len(jobs) + count_verdicts(batch.counts)
+            self._state = ProgressState(
+                total=total, finished=judged, rate=batch.rate, eta=batch.eta, status="samples"
             )
+            self._progress.update(self._state)
 
-        try:
-            while batch.open:
-                next_jobs = jobs[batch.total : batch.total + _TASKS_PER_REQUEST]
-                tasks = list(map(self._builder.build, next_jobs))
-                is_last = batch.total + len(tasks) == len(jobs)
-                batch = self._client.extend_batch(batch.id, tasks, index=batch.total, close=is_last)
-                progress.update(state_of(batch))
-            for latest in self._client.batch_events(batch.id):
-                progress.update(state_of(batch := latest))
-        finally:
-            progress.finish(state_of(batch))
-        report_reruns(self._client, batch)
+        while batch.open:
+            next_jobs = jobs[batch.total : batch.total + _TASKS_PER_REQUEST]
+            tasks = list(map(self._builder.build, next_jobs))
+            is_last = batch.total + len(tasks) == len(jobs)
+            batch = self._client.extend_batch(batch.id, tasks, index=batch.total, close=is_last)
+            show_progress(batch)
+        for latest in self._client.batch_events(batch.id):
+            show_progress(batch := latest)
+
+        with self._progress.suspended():
+            report_reruns(self._client, batch)
+
+
+def _count_outcomes(outcomes: Sequence[SampleResult], rate: float) -> ProgressState:
+    """Return the last line of the progress, which counts as the evaluation's page does."""
+    kinds = Counter(
+        outcome.failure_kind if outcome.has_verdict else NOT_JUDGED
+        for outcome in outcomes
+        if not outcome.passed
+    )
+    return ProgressState(
+        total=len(outcomes),
+        finished=len(outcomes) - kinds[NOT_JUDGED],
+        unsuccessful=dict(kinds),
+        rate=rate,
+        status="samples",
+    )

@@ -2,22 +2,29 @@
 
 from __future__ import annotations
 
-import itertools
 import json
-from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
 from cachetools import LRUCache
-from flask import Blueprint, redirect, render_template, request, url_for
+from flask import (
+    Blueprint,
+    Response,
+    redirect,
+    render_template,
+    request,
+    stream_with_context,
+    url_for,
+)
 from flask.typing import ResponseReturnValue
 from markupsafe import Markup
 from pydantic import Field
 
-from accord.apps.evaluation.calls import CallSummary, count_copies, count_replies, is_call
 from accord.apps.evaluation.comparison import compare
-from accord.apps.evaluation.labels import BATCH_LABELS
+from accord.apps.evaluation.groups import find_group, list_parts
+from accord.apps.evaluation.problem_table import ProblemsPage, ProblemsQuery, select_problems
+from accord.apps.evaluation.reports import Report, build_report, classify, count_unread, read_entry
 from accord.apps.evaluation.summaries import (
     LABEL_FILTERS,
     Overview,
@@ -25,20 +32,20 @@ from accord.apps.evaluation.summaries import (
     Summary,
     find_code_path,
     is_evaluation,
+    merge_results,
     summarize,
 )
-from accord.client.model import UNFINISHED_STATUSES, Batch
-from accord.core.lifecycle.batch import BatchQuery
+from accord.client.model import Batch
+from accord.core.lifecycle.batch import BatchView
 from accord.core.model.errors import Invalid, NotFound
-from accord.core.model.ids import BatchId, UserName
+from accord.core.model.ids import BatchId
 from accord.gateway.api.batches import PAGE_SIZE, BatchListQuery, get_batch, to_batch_query
 from accord.gateway.api.responses import BatchOut, batch_out, read_text_preview
 from accord.gateway.api.tasks import get_task
-from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.auth import current_caller, current_services, make_token_check
 from accord.gateway.http.fairness import yield_to_others
-from accord.gateway.http.parsing import QueryModel
+from accord.gateway.http.parsing import NDJSON_TYPE, QueryModel
 from accord.gateway.web.widgets.highlight import highlight_lines
-from accord.grader.labels import FOLLOWS_LABEL, PROBLEM_LABEL, SAMPLE_LABEL
 from accord.grader.verdicts.outcomes import SampleResult, read_outcome
 
 MAX_PAGE_SAMPLES = 1000
@@ -47,33 +54,19 @@ MAX_PAGE_CHANGES = 50
 MAX_LIST_RESULTS = 20_000
 """Once a view of the list has read this many results, it leaves the remaining scores to the next view."""
 _MAX_CODE_LINES = 1000
-_MAX_FOLLOW_UPS = 1000
+_MAX_CACHED_SAMPLES = 100_000
 _MAX_CACHED_PROBLEMS = 50_000
 _MAX_CACHED_OVERVIEWS = 10_000
 
 blueprint = Blueprint("evaluation", __name__, template_folder="templates")
 
 
-class ProblemRow(msgspec.Struct, frozen=True, kw_only=True):
-    """The samples of one problem."""
+class EvaluationPage(msgspec.Struct, frozen=True, kw_only=True):
+    """What the page of an evaluation, or of a grader's batch, shows."""
 
-    name: str
-    samples: int
-    passed: int
-    unfinished: int
-    failures: list[tuple[str, list[tuple[str, str, int]]]]
-    """The failed samples as (reason, [(sample, task id, copies)]), the most common reason first."""
-
-
-class ProblemsPage(msgspec.Struct, frozen=True, kw_only=True):
-    """Consecutive problems of a batch."""
-
-    rows: list[ProblemRow]
-    next: str | None
-    """The value of ``after`` for the next page."""
-    later_batches: list[Batch]
-    """The batches in which some samples were judged again."""
-    is_call: bool
+    query: ProblemsQuery
+    report: Report
+    problems: ProblemsPage
 
 
 class Listing(msgspec.Struct, frozen=True):
@@ -99,7 +92,9 @@ _summaries: LRUCache[str, Summary] = LRUCache(
 """A summary reads every result, so it is kept until one of its batches changes."""
 _overviews: LRUCache[str, Overview] = LRUCache(_MAX_CACHED_OVERVIEWS)
 """Overviews are small, so they outlast their summaries."""
-_call_summaries: LRUCache[str, CallSummary] = LRUCache(_MAX_CACHED_OVERVIEWS)
+_reports: LRUCache[str, Report] = LRUCache(
+    _MAX_CACHED_SAMPLES, lambda report: min(1 + len(report.entries), _MAX_CACHED_SAMPLES)
+)
 
 
 @blueprint.get("/evaluations")
@@ -109,9 +104,7 @@ def index() -> str:
         label=LABEL_FILTERS, limit=MAX_PAGE_EVALUATIONS, cursor=request.args.get("cursor")
     )
     page = current_services().judicator.batches(to_batch_query(query, current_caller()))
-    listed = [
-        _load_evaluation(batch_out(view)) for view in page.items if is_evaluation(view.batch.labels)
-    ]
+    listed = [_load_evaluation(view) for view in page.items if is_evaluation(view.batch.labels)]
     chosen = [_get_evaluation(request.args[side]) for side in "ab" if request.args.get(side)]
     by_id = {evaluation.batch.id: evaluation for evaluation in (*chosen, *listed)}
     rows = list(_load_overviews(by_id.values()))
@@ -147,70 +140,66 @@ def show_comparison() -> ResponseReturnValue:
     ), 200
 
 
-@blueprint.app_template_global()
-def group_by_problem(batch: BatchOut) -> ProblemsPage | None:
-    """Return the page that the request asks for, or None if the batch is not an evaluation or a call.
+@blueprint.get("/evaluations/<batch_id>/results.jsonl")
+def download(batch_id: str) -> Response:
+    """Stream one line for each sample, from all the batches of an evaluation or a call."""
+    group = find_group(get_batch(batch_id))
+    if group is None:
+        raise NotFound("This batch is not an evaluation. Download its results from its own page.")
+    evaluation = _combine([batch_out(part) for part in group.parts])
+    check_token = make_token_check()
 
-    The caller must be allowed to see the batch. Raises Invalid for a malformed ``after``.
-    """
-    if not (BATCH_LABELS.items() <= batch.labels.items() or is_call(batch.labels)):
-        return None
-    results = _read_results(batch.id, request.args.get("after", ""))
-    lines = list(itertools.islice(results, MAX_PAGE_SAMPLES + 1))
-    by_problem = itertools.groupby(lines, lambda line: line["labels"].get(PROBLEM_LABEL, ""))
-    groups = [(name, list(group)) for name, group in by_problem]
-    has_more = len(lines) > MAX_PAGE_SAMPLES
-    if has_more and len(groups) > 1:
-        groups.pop()  # the last group may be incomplete
-    return ProblemsPage(
-        rows=[_build_row(name, group) for name, group in groups],
-        next=groups[-1][1][-1]["id"] if has_more else None,
-        later_batches=_load_evaluation(batch).batches[1:],
-        is_call=is_call(batch.labels),
-    )
+    def write_lines() -> Iterator[str]:
+        for index, line in enumerate(merge_results(evaluation, _read_results)):
+            if index % PAGE_SIZE == 0:
+                check_token()
+            counted_as = classify(line, read_outcome(line))
+            yield json.dumps({**line, "index": index, "counted_as": counted_as}) + "\n"
 
-
-@blueprint.app_template_global()
-def summarize_evaluation(batch: BatchOut) -> Summary | None:
-    """Return the summary of an evaluation, or None if the batch only judges samples again.
-
-    The caller must be allowed to see the batch.
-    """
-    return _load_summary(_load_evaluation(batch)) if is_evaluation(batch.labels) else None
+    slot = current_services().acquire_request_slot(current_caller().user)
+    response = Response(stream_with_context(write_lines()), content_type=NDJSON_TYPE)
+    response.call_on_close(slot.close)
+    return response
 
 
 @blueprint.app_template_global()
-def summarize_call(batch: BatchOut) -> CallSummary | None:
-    """Return the summary of a call, or None if it is unfinished or this is not its first batch.
+def load_evaluation_page(whole: BatchOut, parts: Sequence[BatchOut]) -> EvaluationPage:
+    """Return what the request asks for of a group of batches, which the caller must be allowed to see."""
+    query = ProblemsQuery.model_validate(request.args.to_dict())
+    evaluation = _combine(parts)
+    lines = merge_results(evaluation, _read_results)
 
-    The caller must be allowed to see the batch.
-    """
-    if FOLLOWS_LABEL in batch.labels or not (call := _load_evaluation(batch)).is_done:
-        return None
-    summary = _call_summaries.get(call.cache_key) or count_replies(call, _read_results)
-    _call_summaries[call.cache_key] = summary
-    return summary
+    # A page that updates itself must not read all results of a large evaluation each time.
+    if not evaluation.is_done and whole.total > MAX_PAGE_SAMPLES:
+        entries = (read_entry(line, read_outcome(line)) for line in lines)
+        return EvaluationPage(
+            query=query,
+            report=Report(counts=count_unread(whole.counts, whole.total)),
+            problems=select_problems(entries, query, MAX_PAGE_SAMPLES),
+        )
+
+    report = _reports.get(evaluation.cache_key) or build_report(evaluation, lines, whole.total)
+    if evaluation.is_done:
+        _reports[evaluation.cache_key] = report
+    problems = select_problems(report.entries, query, MAX_PAGE_SAMPLES)
+    return EvaluationPage(query=query, report=report, problems=problems)
 
 
 def _get_evaluation(reference: str) -> StoredEvaluation:
     """Return an evaluation that the caller may see. Raises NotFound."""
-    batch = batch_out(get_batch(reference))
-    if not is_evaluation(batch.labels):
+    view = get_batch(reference)
+    if not is_evaluation(view.batch.labels):
         raise NotFound("This batch is not an evaluation. Choose one from the list of evaluations.")
-    return _load_evaluation(batch)
+    return _load_evaluation(view)
 
 
-def _load_evaluation(batch: BatchOut) -> StoredEvaluation:
-    query = BatchQuery(
-        user=UserName(batch.user), labels={FOLLOWS_LABEL: batch.id}, limit=_MAX_FOLLOW_UPS
-    )
-    views = current_services().judicator.batches(query).items
-    follow_ups = [_to_client_batch(batch_out(view)) for view in views]
-    return StoredEvaluation(_to_client_batch(batch), follow_ups)
+def _load_evaluation(view: BatchView) -> StoredEvaluation:
+    return _combine([batch_out(part) for part in list_parts(view)])
 
 
-def _to_client_batch(batch: BatchOut) -> Batch:
-    return Batch.from_json(batch.model_dump(mode="json"))
+def _combine(parts: Sequence[BatchOut]) -> StoredEvaluation:
+    first, *later = (Batch.from_json(part.model_dump(mode="json")) for part in parts)
+    return StoredEvaluation(first, later[::-1])
 
 
 def _load_summary(evaluation: StoredEvaluation) -> Summary:
@@ -256,28 +245,3 @@ def _read_results(batch_id: str, cursor: str | None = "") -> Iterator[dict[str, 
         yield from map(json.loads, page.lines)
         cursor = page.next
         yield_to_others()
-
-
-def _build_row(name: str, lines: list[dict[str, Any]]) -> ProblemRow:
-    samples = passed = unfinished = 0
-    failures = defaultdict(list)
-    for line in lines:
-        copies = count_copies(line["labels"])
-        samples += copies
-        if line["status"] in UNFINISHED_STATUSES:
-            unfinished += copies
-        elif (outcome := read_outcome(line)).passed:
-            passed += copies
-        else:
-            sample = line["labels"].get(SAMPLE_LABEL, "?")
-            failures[outcome.reason].append((sample, line["id"], copies))
-
-    return ProblemRow(
-        name=name,
-        samples=samples,
-        passed=passed,
-        unfinished=unfinished,
-        failures=sorted(
-            failures.items(), key=lambda item: -sum(copies for _, _, copies in item[1])
-        ),
-    )

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -19,7 +19,7 @@ from accord.apps.evaluation.labels import (
 from accord.apps.evaluation.scores import DEFAULT_KS, Score, break_down, compute_score
 from accord.client.model import Batch
 from accord.core.model.units import pluralize
-from accord.grader.labels import FOLLOWS_LABEL, SAMPLE_LABEL
+from accord.grader.labels import FOLLOWS_LABEL, PROBLEM_LABEL, SAMPLE_LABEL
 from accord.grader.verdicts.outcomes import SampleResult, read_outcome
 
 LABEL_FILTERS = [f"{key}:{value}" for key, value in BATCH_LABELS.items()]
@@ -89,8 +89,6 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     unjudged: int = 0
     base_score: Score | None = None
     groups: dict[str, dict[str, Score]] = {}
-    failures: list[tuple[str, int]] = []
-    """Each kind of failure with its number of samples, the most common first."""
     isolated: int = 0
     toolchains: list[Mapping[str, str]] = []
     problems: dict[str, ProblemSummary] = {}
@@ -106,8 +104,12 @@ def summarize(evaluation: StoredEvaluation, read_results: ResultReader) -> Summa
     if not evaluation.is_done:
         return Summary(overview=Overview(no_score_reason="not finished"))
 
-    batch = evaluation.batch
-    results = [result for result, _ in merge_results(evaluation, read_results)]
+    results = map(read_outcome, merge_results(evaluation, read_results))
+    return summarize_results(evaluation.batch, list(results))
+
+
+def summarize_results(batch: Batch, results: Sequence[SampleResult]) -> Summary:
+    """Return the summary of a finished evaluation, given its first batch and each sample's result."""
     total = max([len(results), *read_numbers(batch.labels, SAMPLE_COUNT_LABEL)])
 
     if unjudged := total - sum(result.has_verdict for result in results):
@@ -131,7 +133,6 @@ def summarize(evaluation: StoredEvaluation, read_results: ResultReader) -> Summa
         overview=Overview(score=compute_score(results, ks)),
         base_score=compute_score(results, ks, base=True) if BASE_LABEL in batch.labels else None,
         groups={field: scores for field, scores in groups.items() if scores},
-        failures=Counter(r.failure_kind for r in results if not r.passed).most_common(),
         isolated=sum(result.is_isolated for result in results),
         toolchains=list({repr(r.toolchain): r.toolchain for r in results if r.toolchain}.values()),
         problems={name: _summarize_problem(samples) for name, samples in by_problem.items()},
@@ -145,15 +146,39 @@ def find_code_path(sample: SampleResult, paths: Collection[str]) -> str | None:
 
 def merge_results(
     evaluation: StoredEvaluation, read_results: ResultReader
-) -> list[tuple[SampleResult, Mapping[str, str]]]:
-    """Return each sample's result and labels, from the last batch that has it."""
-    results = {}
-    for batch in evaluation.batches:
-        for line in read_results(batch.id):
-            result = read_outcome(line)
-            labels = line["labels"]
-            results[result.problem, labels.get(SAMPLE_LABEL, result.task_id)] = result, labels
-    return list(results.values())
+) -> Iterator[Mapping[str, Any]]:
+    """Yield one line of results for each sample: its last one with a verdict, or else its last one.
+
+    All batches have their samples in the same order, so they are read side by side, and only as far as the
+    caller needs.
+    """
+    streams = [iter(read_results(batch.id)) for batch in evaluation.batches]
+    heads = [next(stream, None) for stream in streams]
+    postponed = {}
+    while first := next(filter(None, heads), None):
+        sample = _identify_sample(first)
+        positions = [n for n, head in enumerate(heads) if head and _identify_sample(head) == sample]
+        attempts = [head for n, head in enumerate(heads) if head and n in positions]
+        line = next(filter(_has_verdict, reversed(attempts)), attempts[-1])
+        for position in positions:
+            heads[position] = next(streams[position], None)
+
+        # Earlier releases could delete single tasks. The batches are then out of step, and a later one may
+        # still have this sample.
+        if any(heads[positions[-1] + 1 :]) and not _has_verdict(line):
+            postponed[sample] = line
+        else:
+            postponed.pop(sample, None)
+            yield line
+    yield from postponed.values()
+
+
+def _has_verdict(line: Mapping[str, Any]) -> bool:
+    return line["verdict"] is not None or read_outcome(line).has_verdict
+
+
+def _identify_sample(line: Mapping[str, Any]) -> tuple[str, str]:
+    return line["labels"].get(PROBLEM_LABEL, ""), line["labels"].get(SAMPLE_LABEL, line["id"])
 
 
 def read_numbers(labels: Mapping[str, str], label: str) -> list[int]:

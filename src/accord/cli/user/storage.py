@@ -13,7 +13,7 @@ from accord.cli.connection import connect, find_task_or_batch
 from accord.cli.errors import EXIT_USAGE, CliError, print_error
 from accord.cli.options import Json, Token, Url, parse_duration
 from accord.cli.output import escape_unprintable, print_json, print_table
-from accord.client import Batch, Client, Forbidden
+from accord.client import Batch, Client, Conflict, Forbidden, NotFound
 from accord.client.errors import hide_password
 from accord.client.model import UNFINISHED_STATUSES, TaskStatus
 from accord.core.model.units import format_size
@@ -97,7 +97,8 @@ def _purge_done(client: Client, min_age_seconds: float) -> tuple[int, int]:
     until = datetime.fromtimestamp(SystemClock().now() - min_age_seconds, UTC).isoformat()
     user = client.storage()["user"]
     batch_ids = [batch.id for batch in client.batches(user=user, live=False, until=until)]
-    batch_count = sum(_try_purge(client.purge_batch, batch_id) for batch_id in batch_ids)
+    # Oldest first, because an evaluation's later batches can be deleted only with its first.
+    batch_count = sum(_try_purge(client.purge_batch, batch_id) for batch_id in reversed(batch_ids))
     task_count = 0
     for task in client.list(user=user, status=DONE_STATUSES, until=until):
         if not task.batch:  # tasks of a batch are deleted with the batch
@@ -108,11 +109,13 @@ def _purge_done(client: Client, min_age_seconds: float) -> tuple[int, int]:
 def _try_purge(purge: Callable[[str], object], reference: str) -> bool:
     """Delete a task or batch, and return whether that was allowed.
 
-    A submission that counts toward a score is kept.
+    A submission that counts toward a score is kept, and so is an evaluation that runs again.
     """
     try:
         purge(reference)
-    except Forbidden as error:
+    except NotFound:  # it was deleted with an earlier batch
+        return True
+    except (Forbidden, Conflict) as error:
         print_error(f"{reference} is kept. {error}")
         return False
     return True

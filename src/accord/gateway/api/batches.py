@@ -86,6 +86,7 @@ from accord.gateway.api.tasks import (
     search_full_page,
     to_task_query_in_batch,
 )
+from accord.gateway.extension import find_batch_group
 from accord.gateway.http.auth import (
     Caller,
     Services,
@@ -506,10 +507,15 @@ def cancel(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refu
 
     Returns 202 while that is in progress, 200 once it is confirmed.
     """
-    view = current_services().judicator.cancel_batch(
-        get_batch_for_update(path.batch_id).batch.id, current_caller().user
-    )
+    view = cancel_batch(get_batch_for_update(path.batch_id))
     return _batch_response(view, 200 if view.status.done else 202)
+
+
+def cancel_batch(view: BatchView) -> BatchView:
+    """Cancel a batch. If it has ended, cancel the batch that continues it. Raises AlreadyDone."""
+    if view.status.done and (group := find_batch_group(view)):
+        view = next((part for part in reversed(group.parts) if not part.status.done), view)
+    return current_services().judicator.cancel_batch(view.batch.id, current_caller().user)
 
 
 @api.post("/<batch_id>/retry", responses={200: BatchOut}, operation_id="retry_batch")
@@ -568,10 +574,21 @@ def purge(path: BatchPath, query: NoQuery) -> Response:  # noqa: ARG001  # refus
 
 
 def purge_batch(reference: str) -> None:
-    """Permanently delete a batch. Raises NotFound or Forbidden."""
-    current_services().judicator.purge_batch(
-        get_batch_for_update(reference).batch.id, current_caller().user
-    )
+    """Permanently delete a batch, and those that continue it. Raises NotFound, NotDone or Forbidden."""
+    view = get_batch_for_update(reference)
+    group = find_batch_group(view)
+    first, *later = group.parts if group else [view]
+    if first.batch.id != view.batch.id:
+        raise Forbidden(
+            f"This batch has a part of the score of the batch {first.batch.id}. To delete both: "
+            f"accord delete {first.batch.id}"
+        )
+    if later and not all(part.status.done for part in (first, *later)):
+        raise NotDone("The batch was resumed. Wait for it, or cancel it first.", id=first.batch.id)
+
+    # The first goes last, so that the same request can finish an interrupted deletion.
+    for part in (*reversed(later), first):
+        current_services().judicator.purge_batch(part.batch.id, current_caller().user)
 
 
 # -- streams ---------------------------------------------------------------------------------

@@ -6,7 +6,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import Annotated, Any, Literal
 
 import msgspec
@@ -60,7 +60,7 @@ from accord.gateway.api.responses import (
     short_form,
     task_out,
 )
-from accord.gateway.extension import is_scoring
+from accord.gateway.extension import find_batch_group, is_scoring
 from accord.gateway.http.auth import (
     Caller,
     current_caller,
@@ -615,12 +615,17 @@ def retry_tasks(views: Sequence[TaskView], changes: object) -> list[Task]:
     """Return a retry of each task. That of a batch's unsuccessful task takes its place in the batch."""
     retries: dict[TaskId, Task] = {}
     members_by_batch: defaultdict[BatchId, list[Task]] = defaultdict(list)
+    get_batch = cache(current_services().judicator.batch)
     for view in views:
         yield_to_others()
         task = view.task
         # A grader has used the first result, and only a rejudge may change a submission's.
-        is_member = not (task.spec.problem or is_scoring(task.labels))
-        if task.batch and is_member and view.status in RETRYABLE_STATUSES:
+        is_member = not task.spec.problem and view.status in RETRYABLE_STATUSES
+        if (
+            task.batch
+            and is_member
+            and not is_scoring({**task.labels, **get_batch(task.batch).batch.labels})
+        ):
             members_by_batch[task.batch].append(task)
         else:
             retries[task.id] = _retry_alone(view, changes)
@@ -741,9 +746,17 @@ def read_changes(request: Request) -> object:
 @api.post("/<task_id>/purge", responses={204: None}, operation_id="purge_task")
 def purge(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Permanently delete a done task and its files."""
-    current_services().judicator.purge(
-        get_task_for_update(path.task_id).task.id, current_caller().user
-    )
+    task = get_task_for_update(path.task_id).task
+    judicator = current_services().judicator
+    batch_id = None if task.spec.problem else task.batch  # a submission has its own rules
+    group = find_batch_group(judicator.batch(batch_id)) if batch_id else None
+    if group and group.keeps_tasks:
+        raise Forbidden(
+            "This task is a part of its batch's score. To delete the whole batch: "
+            f"accord delete {group.whole.batch.id}"
+        )
+
+    judicator.purge(task.id, current_caller().user)
     return Response(status=204)
 
 

@@ -36,9 +36,11 @@ def test_samples_are_grouped_by_problem_and_reason(site, monkeypatch):
         job = site.executor.take()
         site.executor.finish(job, make_result() if job.task.labels["sample"] == "2" else wrong)
     text, next_url = read_section(site, batch["links"]["page"])
-    assert text.endswith(f"A 1 of 3 {REASON} Samples 1 3 Next problems")
+    assert text.endswith(
+        f"A 1 of 3 {REASON} Wrong answer: samples 1 3 Passed: sample 2 Next problems"
+    )
     assert read_section(site, next_url)[0].endswith(
-        f"pass B 1 of 2 {REASON} Sample 1 First problems"
+        f"Results B 1 of 2 {REASON} Wrong answer: sample 1 Passed: sample 2 First problems"
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from urllib.parse import urlencode
@@ -13,16 +14,18 @@ from werkzeug.wrappers import Response as BaseResponse
 from accord.core.lifecycle.batch import (
     RETRYABLE_STATUSES,
     Batch,
+    BatchPage,
     BatchStatus,
     BatchView,
     batch_expires_at,
 )
-from accord.core.lifecycle.status import DISPLAY_STATUSES, Status, TaskQuery
+from accord.core.lifecycle.status import DISPLAY_STATUSES, Status, TaskQuery, TaskSummary
 from accord.core.model.errors import AlreadyDone, Invalid, NotFound
 from accord.core.model.ids import TaskId
 from accord.core.model.parameters import Axis, ListAxis, RangeAxis, TableAxis, format_value
 from accord.gateway.api.batches import (
     BatchListQuery,
+    cancel_batch,
     get_batch,
     get_batch_for_update,
     purge_batch,
@@ -30,8 +33,9 @@ from accord.gateway.api.batches import (
 )
 from accord.gateway.api.responses import TaskOut, batch_out, batch_page_out, task_out
 from accord.gateway.api.tasks import explain_task
+from accord.gateway.extension import find_batch_group
 from accord.gateway.http.auth import current_caller, current_services
-from accord.gateway.http.fairness import render_cooperatively
+from accord.gateway.http.fairness import render_cooperatively, yield_to_others
 from accord.gateway.web.widgets.batch_failures import group_failures
 from accord.gateway.web.widgets.batch_tasks import build_task_table
 from accord.gateway.web.widgets.dependency_graph import build_batch_graph
@@ -76,34 +80,57 @@ def index() -> tuple[str, int]:
     labels = {name: values for name, values in args.items() if name == "label"}
     query = BatchListQuery.model_validate({**{n: v[0] for n, v in args.items()}, **labels})
     try:
-        page = batch_page_out(
-            current_services().judicator.batches(to_batch_query(query, current_caller()))
-        )
+        found = current_services().judicator.batches(to_batch_query(query, current_caller()))
     except Invalid as invalid:  # shown with the form
         return render_template("batches.html", query=query, error=invalid.message), 422
+
+    page = batch_page_out(_merge_groups(found, query.search))
     next_url = None
     if page.next:
         next_url = f"{url_for('.index')}?{urlencode({**args, 'cursor': page.next}, doseq=True)}"
     return render_template("batches.html", page=page, query=query, next=next_url, error=None), 200
 
 
+def _merge_groups(page: BatchPage, search: str) -> BatchPage:
+    """Return a page with one row for each group of batches."""
+    id_prefix = search.strip().upper()
+    rows = {}
+    for view in page.items:
+        yield_to_others()
+        group = find_batch_group(view)
+        is_named = id_prefix and view.batch.id.startswith(id_prefix)
+        if group is None:
+            rows[view.batch.id] = view
+        # The row takes the place of the last part, which has the status that a filter has matched.
+        elif is_named or view.batch.id == group.parts[-1].batch.id:
+            rows[group.whole.batch.id] = group.whole
+    return BatchPage(items=tuple(rows.values()), next=page.next)
+
+
 @blueprint.get("/<batch_id>")
-def show(batch_id: str) -> str:
+def show(batch_id: str) -> str | BaseResponse:
     """Show one batch, live while it runs."""
     view = get_batch(batch_id)
+    parts = [view]
+    if group := find_batch_group(view):
+        if group.whole.batch.id != view.batch.id:
+            return redirect(url_for(".show", batch_id=group.whole.batch.id))
+        # A list of batches, from which the later parts come, lacks some of their fields.
+        parts += [get_batch(part.batch.id) for part in group.parts[1:]]
+        view = group.whole
+
     batch = view.batch
     counters = view.counters
-    slowest = TaskQuery(batch=batch.id, slowest_first=True, limit=_SLOWEST_TASK_COUNT)
-
     return render_cooperatively(
-        "batch.html",
+        group.template if group else "batch.html",
+        parts=[batch_out(part) for part in parts],
         batch=batch_out(view),
         duration=batch.done - batch.created - batch.idle_seconds if batch.done else None,
         expires_at=batch_expires_at(batch),
-        waiting=_explain_wait(view),
+        waiting=_explain_wait(parts[-1]),
         axes=[_summarize_axis(axis) for axis in batch.axes],
         chart=build_throughput_chart(counters, view.now, live=not view.status.done),
-        slowest=current_services().judicator.search(slowest).items if counters.done else (),
+        slowest=_find_slowest(parts),
         load_failures=partial(group_failures, view),
         any_failing=FAILED_STATUS_FILTER,
         load_table=partial(build_task_table, batch.id, request.args.get("cursor") or None),
@@ -114,6 +141,15 @@ def show(batch_id: str) -> str:
         actions=_available_actions(view),
         statuses=DISPLAY_STATUSES,
     )
+
+
+def _find_slowest(parts: Sequence[BatchView]) -> list[TaskSummary]:
+    tasks: list[TaskSummary] = []
+    for part in parts:
+        query = TaskQuery(batch=part.batch.id, slowest_first=True, limit=_SLOWEST_TASK_COUNT)
+        if part.counters.done:
+            tasks += current_services().judicator.search(query).items
+    return sorted(tasks, key=lambda task: -(task.wall_time or 0))[:_SLOWEST_TASK_COUNT]
 
 
 def _explain_wait(view: BatchView) -> str:
@@ -197,10 +233,10 @@ def _has_retryable_tasks(view: BatchView) -> bool:
 @blueprint.post("/<batch_id>/cancel")
 def cancel(batch_id: str) -> BaseResponse:
     """Cancel a batch and all its tasks, and redirect to it."""
-    authorized_id = get_batch_for_update(batch_id).batch.id
+    view = get_batch_for_update(batch_id)
     with suppress(AlreadyDone):  # the batch finished after the page was rendered
-        current_services().judicator.cancel_batch(authorized_id, current_caller().user)
-    return redirect(url_for(".show", batch_id=authorized_id), 303)
+        cancel_batch(view)
+    return redirect(url_for(".show", batch_id=view.batch.id), 303)
 
 
 @blueprint.post("/<batch_id>/retry")
