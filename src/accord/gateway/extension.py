@@ -104,6 +104,8 @@ class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     """
     find_batch_group: Callable[[BatchView], BatchGroup | None] = lambda _: None
     """Returns a batch's group, or None if the batch is not the app's. All parts have the same owner."""
+    may_have_parts: Callable[[BatchView], bool] = lambda _: False
+    """Returns, without any call, whether a list must look for a batch's group. Lists are polled."""
     metrics: Callable[[], Iterable[MetricSample]] = tuple
     """Returns the app's samples during a request for ``/metrics``. May raise AccordError."""
     task_policy: TaskPolicy | None = None

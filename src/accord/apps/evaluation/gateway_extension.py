@@ -1,7 +1,7 @@
 """What evaluations add to the gateway."""
 
 from accord.apps.evaluation import pages
-from accord.apps.evaluation.groups import find_group
+from accord.apps.evaluation.groups import find_group, may_have_parts
 from accord.apps.evaluation.labels import BATCH_LABELS
 from accord.gateway.extension import GatewayExtension, MenuItem
 from accord.grader.labels import GRADER_LABELS
@@ -15,5 +15,6 @@ EVALUATION = GatewayExtension(
     ],
     includes={"task.html#result": "task_without_code.html"},
     find_batch_group=find_group,
+    may_have_parts=may_have_parts,
     scoring_labels=[BATCH_LABELS, GRADER_LABELS],
 )

@@ -21,6 +21,8 @@ from accord.grader.labels import FOLLOWS_LABEL, GRADER_LABELS
 _APP_LABEL = "app"
 _APPS = (BATCH_LABELS[_APP_LABEL], GRADER_LABELS[_APP_LABEL])
 _MAX_FOLLOW_UPS = 1000
+_REPEATED_STATUSES = (Status.CANCELLED, Status.FAILED)
+"""The next batch repeats the tasks with these statuses."""
 
 
 def find_group(view: BatchView) -> BatchGroup | None:
@@ -34,6 +36,13 @@ def find_group(view: BatchView) -> BatchGroup | None:
         template="evaluation.html",
         keeps_tasks=is_evaluation(parts[0].batch.labels),
     )
+
+
+def may_have_parts(view: BatchView) -> bool:
+    """Return False for a grader's first batch that has left nothing to repeat, as nearly all have."""
+    labels = view.batch.labels
+    is_complete = view.counters.counts.keys().isdisjoint(_REPEATED_STATUSES)
+    return FOLLOWS_LABEL in labels or is_evaluation(labels) or not is_complete
 
 
 def list_parts(first: BatchView) -> list[BatchView]:
@@ -71,7 +80,7 @@ def _merge(parts: Sequence[BatchView]) -> BatchView:
     counts = Counter(last.counters.counts)
     for part in parts[:-1]:
         for key, count in part.counters.counts.items():
-            if key not in (Status.CANCELLED, Status.FAILED):  # the next part repeats those
+            if key not in _REPEATED_STATUSES:
                 counts[key] += count
 
     status = next((part.status for part in reversed(parts) if not part.status.done), last.status)

@@ -139,6 +139,14 @@ def test_a_score_is_deleted_as_a_whole_or_not_at_all(site, first):
     assert site.get(BATCHES).json["items"] == []
 
 
+def test_nothing_is_deleted_while_any_batch_of_the_evaluation_runs(site, first):
+    later = resume(site, first)
+    site.post(f"{BATCHES}/{first['id']}/retry")
+
+    assert site.post(f"{BATCHES}/{first['id']}/purge").json["code"] == "not_done"
+    assert site.get(later["links"]["self"]).status_code == 200
+
+
 def test_what_an_earlier_release_has_partly_deleted_still_opens(site, first):
     judged = site.get(f"{BATCHES}/{first['id']}/tasks?status=success").json["items"][0]
     site.judicator.purge(TaskId(judged["id"]))

@@ -33,7 +33,7 @@ from accord.gateway.api.batches import (
 )
 from accord.gateway.api.responses import TaskOut, batch_out, batch_page_out, task_out
 from accord.gateway.api.tasks import explain_task
-from accord.gateway.extension import find_batch_group
+from accord.gateway.extension import current_extensions, find_batch_group
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.fairness import render_cooperatively, yield_to_others
 from accord.gateway.web.widgets.batch_failures import group_failures
@@ -94,13 +94,14 @@ def index() -> tuple[str, int]:
 def _merge_groups(page: BatchPage, search: str) -> BatchPage:
     """Return a page with one row for each group of batches."""
     id_prefix = search.strip().upper()
-    rows = {}
+    rows: dict[str, BatchView] = {}
     for view in page.items:
         yield_to_others()
-        group = find_batch_group(view)
+        may_have_parts = any(app.may_have_parts(view) for app in current_extensions())
+        group = find_batch_group(view) if may_have_parts else None
         is_named = id_prefix and view.batch.id.startswith(id_prefix)
         if group is None:
-            rows[view.batch.id] = view
+            rows.setdefault(view.batch.id, view)
         # The row takes the place of the last part, which has the status that a filter has matched.
         elif is_named or view.batch.id == group.parts[-1].batch.id:
             rows[group.whole.batch.id] = group.whole
