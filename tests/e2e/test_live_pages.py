@@ -59,6 +59,7 @@ def test_the_run_page_is_like_a_terminal(page: Page) -> None:
     page.locator("form[data-ready]").wait_for()
     expect(page.locator("#source")).to_have_value(LOOP)
     page.get_by_label("Source").fill(LOOP.replace("start", "again"))
+    page.route("**/events", lambda route: route.fulfill(status=503), times=1)
     press_twice(page, "Enter")
     expect(page.locator("#live-output")).to_have_text("again\n")
 

@@ -225,6 +225,12 @@ def batch_expires_at(batch: Batch) -> float | None:
     return batch.done + batch.ttl
 
 
+def is_cut_short(batch: Batch) -> bool:
+    """Return whether a batch was cancelled, and would start or keep other tasks if it ran again."""
+    has_other_tasks = batch.done is None or batch.generated < batch.total
+    return batch.cancel_requested_at is not None and has_other_tasks
+
+
 def _has_pending_notifications(batch: Batch) -> bool:
     return batch.has_dependents or (batch.on_finish is not None and not batch.on_finish_notified)
 

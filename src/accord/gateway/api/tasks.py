@@ -16,7 +16,7 @@ from werkzeug.exceptions import TooManyRequests
 
 from accord.core.grading.redaction import has_hidden_cases
 from accord.core.lifecycle.admission import check_retryable
-from accord.core.lifecycle.batch import RETRYABLE_STATUSES, BatchQuery
+from accord.core.lifecycle.batch import RETRYABLE_STATUSES, Batch, BatchQuery, is_cut_short
 from accord.core.lifecycle.disagreement import has_differing_results
 from accord.core.lifecycle.explain import explain_for_student
 from accord.core.lifecycle.status import DISPLAY_STATUSES, Status, TaskPage, TaskQuery, status_of
@@ -97,6 +97,7 @@ MAX_WAIT_SECONDS = 60.0
 """The longest that one long poll may wait."""
 
 _CANCEL_WAIT_SECONDS = 10.0
+_REPLACEMENTS_PER_CALL = 100
 
 api = api_blueprint("tasks", "Tasks", f"{API_PREFIX}/tasks")
 
@@ -619,21 +620,23 @@ def retry_tasks(views: Sequence[TaskView], changes: object) -> list[Task]:
     for view in views:
         yield_to_others()
         task = view.task
-        # A grader has used the first result, and only a rejudge may change a submission's.
-        is_member = not task.spec.problem and view.status in RETRYABLE_STATUSES
-        if (
-            task.batch
-            and is_member
-            and not is_scoring({**task.labels, **get_batch(task.batch).batch.labels})
-        ):
+        is_unsuccessful = view.status in RETRYABLE_STATUSES
+        if task.batch and is_unsuccessful and _takes_retry(get_batch(task.batch).batch, task):
             members_by_batch[task.batch].append(task)
         else:
             retries[task.id] = _retry_alone(view, changes)
 
-    # One call for each batch, so that its reduce task runs once.
+    # A batch's tasks are replaced together, so that its reduce task does not run for each.
     for batch_id, tasks in members_by_batch.items():
         retries |= _retry_in_batch(batch_id, tasks, changes)
     return [retries[view.task.id] for view in views]
+
+
+def _takes_retry(batch: Batch, task: Task) -> bool:
+    """Return whether the retry of a batch's unsuccessful task replaces it there."""
+    # A grader has used the first result, and only a rejudge may change a submission's.
+    is_graded = task.spec.problem or is_scoring({**task.labels, **batch.labels})
+    return not (is_graded or is_cut_short(batch))
 
 
 def _is_exact_copy(task: Task, changes: object) -> bool:
@@ -665,13 +668,24 @@ def _retry_in_batch(batch_id: BatchId, tasks: list[Task], changes: object) -> di
         if not has_next_attempt_id(newest.id):
             raise AlreadyDone("This task has had all its retries. Submit a new batch.", id=task.id)
 
-        is_copy = _is_exact_copy(task, changes)
-        new_task = copy_for_retry(task) if is_copy else apply_edits([task], changes or {})[0]
+        # Changes apply to the task that was named. They must not undo an edit that has worked.
+        undone = set(newest.edited).difference(changes if isinstance(changes, dict) else ())
+        if undone and status_of(newest) is Status.SUCCESS:
+            raise AlreadyDone(
+                f"Task {newest.id} has replaced this one, and succeeded with another "
+                f"{' and '.join(sorted(undone))}. Change that too, or retry that task.",
+                id=newest.id,
+            )
+
+        base = task if changes else newest
+        is_copy = _is_exact_copy(base, changes)
+        new_task = copy_for_retry(base) if is_copy else apply_edits([base], changes or {})[0]
         replacements[newest.id] = msgspec.structs.replace(new_task, retry_of=newest.id)
         retry_ids[task.id] = next_attempt_id(newest.id)
 
-    if replacements:
-        judicator.replace_tasks(batch_id, list(replacements.values()))
+    new_tasks = list(replacements.values())
+    for start in range(0, len(new_tasks), _REPLACEMENTS_PER_CALL):
+        judicator.replace_tasks(batch_id, new_tasks[start : start + _REPLACEMENTS_PER_CALL])
     return {task_id: judicator.get(retry_id).task for task_id, retry_id in retry_ids.items()}
 
 

@@ -24,6 +24,7 @@ from accord.core.lifecycle.batch import (
     BatchView,
     NewBatch,
     explain_batch,
+    is_cut_short,
     status_of_batch,
 )
 from accord.core.lifecycle.events import Replaced
@@ -480,11 +481,10 @@ class BatchHandler(BatchCalls):
 
         def add_replacements(batch: Batch) -> tuple[Batch, Sequence[Task]]:
             self._submissions.check_batch(Change.RETRY, batch, batch.user)
-            is_cut_short = batch.done is None or batch.generated < batch.total
-            if batch.cancel_requested_at is not None and is_cut_short:
+            if is_cut_short(batch):
                 raise NotDone(
-                    "The batch was cancelled, and has other tasks to finish or create. Retry the whole "
-                    "batch once it is cancelled.",
+                    "The batch was cancelled, and has other tasks to finish or create. To continue it, "
+                    "retry the whole batch.",
                     id=batch_id,
                 )
             batch = _replace(batch, toolchains={**pins, **batch.toolchains})

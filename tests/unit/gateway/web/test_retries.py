@@ -100,6 +100,34 @@ def test_a_graded_or_successful_task_keeps_its_place(site: Site, labels: Any, in
     assert (retry["batch"], read_results(site, batch)) == (None, before)
 
 
+def test_a_retry_of_an_older_attempt_undoes_no_edit(site: Site) -> None:
+    batch = start_sweep(site)
+    finish_all(site, batch, 1)
+    url = f"/api/v1/tasks/{read_results(site, batch)[1]['id']}/retry"
+    site.post(url, json={"source": "print(2)"})
+    finish_next(site, batch, FAILURE)
+    site.post(url)
+    finish_next(site, batch)
+    assert read_results(site, batch)[1]["edited"] == ["source"]
+    assert site.post(url, json={"limits": {"wall": 9}}).status_code == 409
+
+
+def test_retry_all_takes_more_tasks_than_one_call_of_the_judicator(site: Site) -> None:
+    batch = submit(site, template=PROGRAM, parameters={"n": {"range": [0, 101]}})
+    site.executor.finish(site.executor.take(), FAILURE)  # now all tasks exist
+    site.post(f"{batch['links']['page']}/cancel")
+    assert get_json(site, f"{batch['links']['self']}?wait=30")["done"]
+    assert "101 tasks retried" in site.post("/tasks", data={"action_name": "retry"}).text
+
+
+def test_a_retry_does_not_resume_a_sweep_that_was_cancelled_halfway(site: Site) -> None:
+    batch = submit(site, template=PROGRAM, parameters={"n": {"range": [0, 99]}}, cushion=1)
+    job = site.executor.take()
+    site.executor.finish(job, FAILURE)
+    site.post(f"{batch['links']['page']}/cancel")
+    assert (site.post(f"/api/v1/tasks/{job.task.id}/retry").json or {})["batch"] is None
+
+
 def test_a_sweep_is_not_replayed_with_changes_that_later_tasks_would_lack(site: Site) -> None:
     batch = start_sweep(site, cushion=1)
     response = site.post(f"{batch['links']['self']}/replay", json={"source": "print(2)"})

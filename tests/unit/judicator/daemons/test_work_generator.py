@@ -371,7 +371,9 @@ def test_other_tasks_take_the_places_of_failed_ones(world: JudicatorHarness) -> 
         world.judicator.replace_tasks(batch.id, [make_task_request()])
 
 
-def test_a_task_cannot_be_replaced_while_it_runs_or_if_that_would_resume_a_cancelled_batch(world: JudicatorHarness) -> None:
+def test_a_task_cannot_be_replaced_while_it_runs_or_if_that_would_resume_a_cancelled_batch(
+    world: JudicatorHarness,
+) -> None:
     batch = world.judicator.create_batch(make_sweep(9, cushion=1))
     machine = world.machine()
     world.work()

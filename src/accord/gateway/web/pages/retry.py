@@ -65,7 +65,8 @@ def _describe_task(task: Task) -> MultiDict[str, str]:
 
     expected = spec.expected
     text = forms.read_editable_text(expected.text if expected else None)
-    if text is None:
+    expects_nothing = expected and expected.text and not text
+    if text is None or expects_nothing:
         return values
 
     options = Check(config=expected).options if expected else {}
@@ -140,7 +141,6 @@ def _list_edits(
             comparison = {**comparison, **options, "file": expected.file}
         edits["expected"] = comparison
 
-    # As on the Run page, a new program that is not judged shows its lines as they come.
-    if "source" in edits and "expected" in edited and not run.parse_checks(edited):
+    if "source" in edits:  # as on the Run page, a new program shows its lines as they come
         edits["live"] = True
     return edits

@@ -119,10 +119,9 @@ def _parse_submission(form: MultiDict[str, str], language: str | None) -> dict[s
         "env": _parse_variables(form),
         "outputs": _split_words(form, "outputs", "Output files"),
         "limits": forms.parse_limits(form),
+        "live": True,
     }
-    # As with accord run, a program that is judged keeps its buffers, which are faster.
-    checks = parse_checks(form) or {"live": True}
-    return submission | _parse_redundancy(form) | checks
+    return submission | _parse_redundancy(form) | parse_checks(form)
 
 
 def _split_words(form: MultiDict[str, str], field: str, label: str) -> list[str]:

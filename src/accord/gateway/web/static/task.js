@@ -3,6 +3,7 @@ import { fetchPage, parsePage, refresh, reloadWhenServed } from "./site.js";
 
 const MAX_OUTPUT_CHARS = 200000; // the download has the full output
 const STATUS_INTERVAL_MS = 5000;
+const RECONNECT_DELAY_MS = 2000;
 const SERVER_GONE = "The server does not respond, so this status may be out of date. Retrying.";
 
 function chunkBytes(chunk) {
@@ -44,6 +45,7 @@ export function follow(result, onDone) {
   let newestReplica = -1;
   let latestRequest = 0; // responses to older requests are ignored
   let isStopped = false;
+  let source;
 
   async function fetchStatus() {
     const page = await fetchPage(url, 2 * STATUS_INTERVAL_MS);
@@ -79,8 +81,7 @@ export function follow(result, onDone) {
     onDone(page);
   }
 
-  const source = new EventSource(events);
-  source.addEventListener("output", (event) => {
+  function showOutput(event) {
     const chunk = JSON.parse(event.data);
     if (chunk.replica < newestReplica) return;
     if (chunk.replica > newestReplica) {
@@ -94,8 +95,24 @@ export function follow(result, onDone) {
     if (skip >= chunk.size) return;
     state.seen = chunk.offset + chunk.size;
     appendOutput(pane, chunk.stream, state.decoder.decode(chunkBytes(chunk).subarray(Math.max(0, skip)), { stream: true }));
-  });
-  source.addEventListener("state", refreshStatus);
+  }
+
+  function connect() {
+    if (isStopped) return;
+    source = new EventSource(events);
+    source.addEventListener("output", showOutput);
+    source.addEventListener("state", refreshStatus);
+    source.addEventListener("done", finish);
+    source.addEventListener("error", () => {
+      refreshStatus();
+      // EventSource does not reconnect after a response that is not a stream, such as a 503 during startup.
+      if (source.readyState !== EventSource.CLOSED) return;
+      if (result.closest("[data-playground]")) setTimeout(connect, RECONNECT_DELAY_MS); // a reload would lose the run
+      else reloadWhenServed();
+    });
+  }
+
+  connect();
   const failures = document.createElement("div");
   result.append(failures);
   let sent = Promise.resolve(); // lines arrive in the order in which they were typed
@@ -120,12 +137,6 @@ export function follow(result, onDone) {
       failures.append(failure);
       if (line) form.elements.line.value ||= line;
     });
-  });
-  source.addEventListener("done", finish);
-  source.addEventListener("error", () => {
-    // EventSource does not reconnect after a response that is not a stream, such as a 503 during startup.
-    if (source.readyState === EventSource.CLOSED) reloadWhenServed();
-    refreshStatus();
   });
   return () => {
     isStopped = true;

@@ -76,7 +76,7 @@ class _RunReader:
             difference = None
             if result and result.execute and result.verdict is Verdict.WRONG_ANSWER:
                 span = 0, result.execute.stdout.size
-                difference = self._compare(default_expected, span, result.feedback)
+                difference = self._compare(default_expected, span, result.feedback, "")
             yield 0, self._describe(spec.execute.stdin, difference)
             return
         if result is None:
@@ -90,7 +90,9 @@ class _RunReader:
             difference = None
             if outcome.verdict is Verdict.WRONG_ANSWER:
                 expected = case.expected or default_expected
-                difference = self._compare(expected, outcome.stdout, outcome.feedback)
+                difference = self._compare(
+                    expected, outcome.stdout, outcome.feedback, f"{index + 1}/"
+                )
             yield index + 1, self._describe(case.stdin or spec.execute.stdin, difference)
 
     def _describe(self, stdin: Content | None, difference: diff.SideBySideDiff | None) -> JudgedRun:
@@ -100,21 +102,36 @@ class _RunReader:
         return JudgedRun(stdin=text, is_stdin_cut=size > len(start), difference=difference)
 
     def _compare(
-        self, expected: Content | None, span: tuple[int, int], feedback: Feedback | None
+        self,
+        expected: Content | None,
+        span: tuple[int, int],
+        feedback: Feedback | None,
+        prefix: str,
     ) -> diff.SideBySideDiff | None:
-        """Return the table for the part ``span`` of stdout, or None if no built-in comparison has read it."""
+        """Return a run's table, or None unless a built-in comparison has read its output.
+
+        ``span`` is its part of stdout, and ``prefix`` starts the paths of its output files.
+        """
         tests = self._pack.tests if self._pack else None
         config = (tests and tests.expected) or self._spec.expected or ExpectedLines()
         has_interactor = self._spec.interactor or (tests and tests.interactor)
-        step = self._result.execute if self._result else None
-        if not (expected and step) or has_interactor or config.file:
+        result = self._result
+        if not (expected and result and result.execute) or has_interactor:
             return None
+        actual = (
+            result.output_files.get(prefix + config.file) if config.file else result.execute.stdout
+        )
+        if actual is None:
+            return None
+        if config.file:
+            span = 0, actual.size
+
         check = Check(config=config)
         if check.program or (feedback and feedback.check != check.type):
             return None
 
         read_expected = partial(self._read, expected, 0, expected.size)
-        read_actual = partial(self._read, step.stdout, *span)
+        read_actual = partial(self._read, actual, *span)
         if not (feedback and feedback.location):
             if max(expected.size, span[1] - span[0]) > _MAX_COMPARED_BYTES:
                 return None
