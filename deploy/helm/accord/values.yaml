@@ -163,6 +163,20 @@ serviceMonitor:
 
 networkPolicy:
   enabled: true
+  # The rules by which executors reach the cluster's resolver. A list of your own replaces all of them.
+  dns:
+    - to:
+        - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}
+        # GKE's Cloud DNS and NodeLocal DNSCache are no pods, and have link-local addresses.
+        - ipBlock: {cidr: 169.254.0.0/16}
+        # The cache may also answer on the address of the service kube-dns, which is usually private.
+        - ipBlock: {cidr: 10.0.0.0/8}
+        - ipBlock: {cidr: 172.16.0.0/12}
+        - ipBlock: {cidr: 192.168.0.0/16}
+      ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+    - to:
+        - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: openshift-dns}}
+      ports: [{port: 5353, protocol: UDP}, {port: 5353, protocol: TCP}]
 
 # Creates objects outside the namespace: a PriorityClass, and admission policies. These refuse fewer
 # judicators, and keep judicators from changing what a pod runs.

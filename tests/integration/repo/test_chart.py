@@ -151,9 +151,15 @@ def test_executors_reach_only_the_judicators_port_and_dns_and_prometheus_reaches
 
     judicator = load_settings("guide", "judicator").judicator
     executor = load_settings("guide", "executor-exam").executor
-    assert list_ports("executor-exam", "egress") == [{judicator.port}, {53}]
+    assert list_ports("executor-exam", "egress") == [{judicator.port}, {53}, {5353}]
     assert list_ports("executor-exam", "ingress") == [{executor.metrics_port}]
     assert list_ports("judicator", "ingress")[1:] == [{judicator.port}, {judicator.metrics_port}]
+
+
+def test_executors_reach_resolvers_that_are_no_pods_of_kube_system():
+    _, usual, openshift = render("default")["NetworkPolicy/executor-default"]["spec"]["egress"]
+    assert {"ipBlock": {"cidr": "169.254.0.0/16"}} in usual["to"]
+    assert "openshift-dns" in json.dumps(openshift["to"])
 
 
 def test_a_pool_overrides_the_defaults_also_with_zero_and_false(load_settings):

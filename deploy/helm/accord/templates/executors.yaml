@@ -132,11 +132,7 @@ spec:
         - podSelector:
             matchLabels: {{- include "accord.selector" "judicator" | nindent 14 }}
       ports: [{port: 7001}]
-    - to:
-        - namespaceSelector:
-            matchLabels: {kubernetes.io/metadata.name: kube-system}
-      ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
-    {{- range $pool.egress }}
+    {{- range concat $.Values.networkPolicy.dns $pool.egress }}
     - {{ toJson . }}
     {{- end }}
 {{- end }}
