@@ -37,6 +37,7 @@ from accord.stores.checked_blobs import (
 )
 from accord.system import logs
 from accord.system.clock import SystemClock, SystemIds
+from accord.system.locks import KeyedLocks
 
 if TYPE_CHECKING:
     from botocore.client import BaseClient
@@ -213,6 +214,7 @@ class S3BlobStore(CheckedBlobStore):
         self._bucket = bucket
         self._index = index
         self._now = now
+        self._upload_locks = KeyedLocks[Digest]()
 
     def _update(
         self, digest: Digest, change: Callable[[_Entry | None], _Entry | None]
@@ -249,10 +251,21 @@ class S3BlobStore(CheckedBlobStore):
     def put(
         self, chunks: Iterable[bytes], user: UserName | None = None, expected: Digest | None = None
     ) -> tuple[Digest, int]:
-        with spool_blob(chunks, expected, compute_sha256) as (digest, info, spool):
-            name = self._reserve(digest)
-            # Upload the object even if it exists, because that repairs any damage.
-            self._bucket.upload(name, spool)
+        # R2 and GCS allow one write a second to a key, and a versioned bucket keeps every write.
+        # So equal blobs take turns, and only the first is uploaded.
+        with (
+            spool_blob(chunks, expected, compute_sha256) as (digest, info, spool),
+            self._upload_locks[digest],
+        ):
+            entry = self._reserve(digest)
+            # A blob that was found to be damaged has lost its checksums.
+            if entry.state != "stored" or entry.checksums != info.checksums:
+                self._bucket.upload(entry.name, spool)
+            self._publish(digest, entry.name, info, user)
+        return digest, info.size
+
+    def _publish(self, digest: Digest, name: str, info: BlobInfo, user: UserName | None) -> None:
+        """Mark the object ``name`` as stored. Raises Unavailable if its reservation has expired."""
 
         def publish(entry: _Entry | None) -> _Entry | None:
             if not entry or entry.name != name or entry.state == "deleting":
@@ -264,10 +277,9 @@ class S3BlobStore(CheckedBlobStore):
         if not entry or (entry.name, entry.state) != (name, "stored"):
             self._bucket.delete(name)
             raise Unavailable("The upload took so long that it expired. Try again.")
-        return digest, info.size
 
-    def _reserve(self, digest: Digest) -> str:
-        """Return the name of the blob's object, which the collector now spares for a grace period."""
+    def _reserve(self, digest: Digest) -> _Entry:
+        """Return the blob's entry, which the collector now spares for a grace period."""
 
         def renew(entry: _Entry | None) -> _Entry:
             if entry:
@@ -277,7 +289,7 @@ class S3BlobStore(CheckedBlobStore):
 
         while (entry := self._update(digest, renew)) is None or entry.state == "deleting":
             self._finish_deletion(digest, entry)
-        return entry.name
+        return entry
 
     def _finish_deletion(self, digest: Digest, entry: _Entry | None) -> None:
         if entry and entry.state == "deleting":

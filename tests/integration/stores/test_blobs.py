@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -16,7 +17,7 @@ import pytest
 
 from accord.config import Settings
 from accord.core.model.errors import Corrupt, Invalid, Unavailable
-from accord.core.model.ids import Digest
+from accord.core.model.ids import Digest, UserName
 from accord.ports.blobs import SmallBlob
 from accord.stores import s3
 from accord.stores.bucket_owner import RENEW_OWNER_SECONDS, identify_place
@@ -345,6 +346,14 @@ class RacingSweepBlobs(GridFsBlobStore):
         return super()._try_publish(file, chunks)
 
 
+class CountingBucket(s3.Bucket):
+    upload_count = 0
+
+    def upload(self, name, file):
+        self.upload_count += 1
+        super().upload(name, file)
+
+
 s3_server = pytest.fixture(scope="module")(start_s3_server)
 
 
@@ -354,7 +363,7 @@ class TestBucketBlobs(DamageSuite):
 
     server: S3Server
     blobs: TieredBlobStore
-    race_rounds = 5  # the server makes concurrent writes of one object wait a second
+    race_rounds = 5
 
     @pytest.fixture(scope="class", autouse=True)
     @classmethod
@@ -383,6 +392,26 @@ class TestBucketBlobs(DamageSuite):
         (name,) = (name for name in self.objects() if name.startswith(digest))
         bucket = s3.Bucket(self.location)
         bucket.upload(name, io.BytesIO(bucket.read(name, 0, 99 * MIB)[:-4] + data))
+
+    def test_an_upload_repairs_damage_that_nobody_has_noticed(self):
+        """In a bucket, it takes a read to notice the damage first."""
+        data = os.urandom(MIB + 100)
+        digest = self.put(data)
+        self.overwrite_end(digest, b"ZZZZ")
+        with pytest.raises(Corrupt):
+            self.blobs.verify(self.put(data))
+        self.blobs.verify(self.put(data))
+
+    def test_equal_blobs_are_written_once(self):
+        bucket = CountingBucket(self.location)
+        blobs = s3.S3BlobStore(bucket, self.store, self.store.now)
+        users = [UserName(f"user{number}") for number in range(16)]
+
+        with ThreadPoolExecutor(len(users)) as pool:
+            ((digest, _),) = set(pool.map(partial(blobs.put, [b"the same output"]), users))
+
+        assert bucket.upload_count == 1
+        assert blobs.users(digest) == sorted(users)
 
     def test_a_blob_of_several_parts_is_one_object_until_it_is_swept(self):
         data = os.urandom(17 * MIB)
