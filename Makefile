@@ -6,12 +6,13 @@ VENV := .venv
 PY := $(VENV)/bin/python
 SHELL := bash
 .SHELLFLAGS := -o pipefail -c
-# The Python of .python-version comes from conda-forge, unless the machine has it. Links are resolved, because those
-# of an active $(VENV) are deleted before it is set up again.
+# The Python of .python-version comes from conda-forge, unless the machine has it with SQLite 3.35 or newer. Links
+# are resolved, because those of an active $(VENV) are deleted before it is set up again.
 PYTHON_VERSION := $(file < .python-version)
 FOUND_PYTHON := $(shell for name in '$(PYTHON)' python$(PYTHON_VERSION) $(PY); do \
   "$$name" --version 2>/dev/null | grep -qF ' $(PYTHON_VERSION).' && \
-  "$$name" -c 'import os, sys; print(os.path.realpath(sys.executable))' && break; done)
+  "$$name" -c 'import os, sqlite3, sys; assert sqlite3.sqlite_version_info >= (3, 35); \
+    print(os.path.realpath(sys.executable))' 2>/dev/null && break; done)
 SYSTEM_PYTHON := $(if $(findstring $(abspath $(VENV))/python/,$(FOUND_PYTHON)),,$(FOUND_PYTHON))
 DOWNLOADED_PYTHON := $(if $(SYSTEM_PYTHON),,$(VENV)/python)
 BASE_PYTHON := $(or $(SYSTEM_PYTHON),$(DOWNLOADED_PYTHON)/bin/python$(PYTHON_VERSION))

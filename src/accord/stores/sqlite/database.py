@@ -31,6 +31,8 @@ from accord.system import disk
 
 APPLICATION_ID = int.from_bytes(b"Acrd")
 """The value in the SQLite file header that marks Accord's databases."""
+MIN_SQLITE_VERSION = (3, 35)
+"""The first version with ``RETURNING``."""
 BUSY_TIMEOUT_SECONDS = 10.0
 """How long to wait for another process's write."""
 WAL_CHECKPOINT_BYTES = 64 << 20
@@ -80,6 +82,16 @@ def lock_directory(directory: Path) -> Iterator[None]:
         yield
     finally:
         os.close(descriptor)
+
+
+def check_library() -> None:
+    """Raise Unavailable if Python's SQLite is too old for the store's queries."""
+    if sqlite3.sqlite_version_info < MIN_SQLITE_VERSION:
+        raise Unavailable(
+            f"This Python has SQLite {sqlite3.sqlite_version}, but Accord needs "
+            f"{'.'.join(map(str, MIN_SQLITE_VERSION))} or newer. Install Accord with another Python, "
+            "such as conda-forge's or uv's, which bring their own SQLite."
+        )
 
 
 def check_format(path: Path) -> None:

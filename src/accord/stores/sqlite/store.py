@@ -35,6 +35,7 @@ from accord.stores.sqlite.database import (
     TASK_DOCUMENT,
     ReaderPool,
     check_format,
+    check_library,
     connect,
     json_array,
     load_migrations,
@@ -255,6 +256,7 @@ class SqliteStore(
 
 
 def _open_and_migrate(path: Path, clock: Clock) -> sqlite3.Connection:
+    check_library()
     try:
         with lock_directory(path.parent), ExitStack() as on_error:
             check_format(path)
