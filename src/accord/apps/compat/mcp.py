@@ -201,7 +201,7 @@ def _discover(_: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "supportedVersions": [_CURRENT_VERSION, *_LEGACY_VERSIONS],
         "capabilities": {"tools": {}, "extensions": {_TASKS_EXTENSION: {}}},
-        "serverInfo": {"name": "accord", "version": __version__},
+        "_meta": {f"{_META_PREFIX}serverInfo": {"name": "accord", "version": __version__}},
         "ttlMs": _TOOL_LIST_TTL_MS,
         "cacheScope": "public",
     }
