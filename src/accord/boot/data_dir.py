@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import stat
 from collections.abc import Iterator
@@ -17,6 +16,7 @@ from accord.boot.host_file import HEARTBEAT_TIMEOUT_SECONDS, HostFile
 from accord.boot.pidfile import PidFile
 from accord.config import Settings, format_address
 from accord.system.linux_constants import O_PATH
+from accord.system.locks import FileLock
 
 _SERVICE_SUBDIRS = ("assimilated", "etcd", "executor", "mongodb", "node", "store")
 """Subdirectories that the services create."""
@@ -177,43 +177,6 @@ def move_aside(directory: Path) -> Path:
     while (backup := directory.with_name(f"former-{number}")).exists():
         number += 1
     return directory.rename(backup)
-
-
-class FileLock:
-    """An exclusive file lock. The kernel releases it when the process exits."""
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._fd: int | None = None
-
-    def acquire(self, *, wait: bool = False) -> bool:
-        """Take the lock, blocking if ``wait`` is true. Return whether it was acquired."""
-        self.release()  # waiting for our own lock would deadlock
-        fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
-            fcntl.flock(fd, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
-        except BlockingIOError:
-            os.close(fd)
-            return False
-        except BaseException:
-            os.close(fd)
-            raise
-        self._fd = fd
-        return True
-
-    def is_held(self) -> bool:
-        """Return whether somebody else holds the lock."""
-        is_free = self.acquire()
-        self.release()
-        return not is_free
-
-    def release(self) -> None:
-        """Release the lock. Idempotent. The file stays: after an unlink, two processes could lock
-        different inodes.
-        """
-        if self._fd is not None:
-            os.close(self._fd)
-            self._fd = None
 
 
 LOOPBACK_HOST = "127.0.0.1"

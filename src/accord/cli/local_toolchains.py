@@ -29,6 +29,7 @@ from accord.core.model.installations import Installation, Installations
 from accord.core.model.languages import Preset
 from accord.core.model.user import LOCAL_USER
 from accord.system.clock import SystemIds
+from accord.system.locks import FileLock
 from accord.system.user_data import find_toolchains_dir
 
 if TYPE_CHECKING:
@@ -112,16 +113,12 @@ def list_local_presets() -> Mapping[str, Preset]:
 @contextmanager
 def open_staging() -> Iterator[Path]:
     """Wait for other installations, delete what interrupted ones left, and yield an empty directory."""
-    # Imported here because Windows has no fcntl, and uses this module only to list toolchains.
-    import fcntl
-
     find_toolchains_dir().mkdir(mode=0o700, parents=True, exist_ok=True)
-    with (find_toolchains_dir() / ".lock").open("w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            print_progress("Waiting for another installation to end")
-            fcntl.flock(lock, fcntl.LOCK_EX)
+    lock = FileLock(find_toolchains_dir() / ".lock")
+    if lock.is_held():
+        print_progress("Waiting for another installation to end")
+
+    with lock:
         for leftover in find_toolchains_dir().glob(f"{_STAGING_PREFIX}*"):
             shutil.rmtree(leftover, ignore_errors=True)
         with tempfile.TemporaryDirectory(

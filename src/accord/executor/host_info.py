@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import fcntl
 import functools
 import hashlib
-import os
 import platform
 import socket
 import time
@@ -24,38 +22,23 @@ from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.core.scheduling.matching import ExecutorResources
 from accord.ports.clock import IdGenerator
 from accord.system.disk import replace_file
+from accord.system.locks import FileLock
 
 _BENCHMARK_RUNS = 5
 _REFERENCE_CPU_SECONDS = 0.014
 """The CPU time that one benchmark run takes on a typical core."""
 
 
-class DirectoryLock:
-    """An exclusive lock on a data directory. The kernel releases it when the process exits."""
-
-    def __init__(self, directory: Path) -> None:
-        self._path = directory / "lock"
-        self._fd: int | None = None
-
-    def acquire(self) -> None:
-        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as error:
-            os.close(fd)
-            message = (
-                f"Another executor runs on {self._path.parent}. Stop it, or give this executor "
-                "another data directory and another name."
-            )
-            raise NameTaken(message) from error
-        self._fd = fd
-
-    def release(self) -> None:
-        """Release the lock. Idempotent."""
-        if self._fd is not None:
-            os.close(self._fd)
-        self._fd = None
+def lock_data_directory(directory: Path) -> FileLock:
+    """Return the acquired lock of an executor's data directory. Raises NameTaken."""
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    lock = FileLock(directory / "lock")
+    if not lock.acquire():
+        raise NameTaken(
+            f"Another executor runs on {directory}. Stop it, or give this executor another data "
+            "directory and another name."
+        )
+    return lock
 
 
 def load_instance_key(directory: Path, ids: IdGenerator) -> str:
@@ -75,7 +58,7 @@ def load_instance_key(directory: Path, ids: IdGenerator) -> str:
 def identify_directory(directory: Path) -> str:
     """Return an id that differs for each copy of a directory, and after each reboot.
 
-    ``DirectoryLock`` therefore guarantees that no two running executors have the same id.
+    ``lock_data_directory`` therefore guarantees that no two running executors have the same id.
     """
     status = directory.stat()
     boot_id = _read_text_or_empty("/proc/sys/kernel/random/boot_id")

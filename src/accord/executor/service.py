@@ -54,6 +54,7 @@ from accord.ports.reports import ExecutorCalls
 from accord.sandbox.container.provider import ContainerProvider
 from accord.system import logs
 from accord.system.clock import call_in_thread
+from accord.system.locks import FileLock
 from accord.system.user_data import find_toolchains_dir
 
 KILL_TIMEOUT_SECONDS = 10.0
@@ -130,7 +131,8 @@ class ExecutorService:
         self.metrics_registry = self._jobs.metrics_registry
         self.metrics_registry.register(SampleCollector(self._read_samples))
 
-        self._directory_lock = host_info.DirectoryLock(data)
+        self._data_directory = data
+        self._directory_lock: FileLock | None = None
         self._lifecycle_lock = threading.Lock()
         self._threads: list[threading.Thread] = []
         self._report_loop: ReportLoop | None = None
@@ -176,7 +178,7 @@ class ExecutorService:
         with self._lifecycle_lock:
             if self._threads or self._stopped:
                 return
-            self._directory_lock.acquire()
+            self._directory_lock = host_info.lock_data_directory(self._data_directory)
             try:
                 self._start_up()
             except BaseException:  # unlock the directory for the next attempt
@@ -232,7 +234,8 @@ class ExecutorService:
             if self._container_support.runtime is not None:
                 self._container_support.runtime.close()
             self._sandbox_provider.close()
-            self._directory_lock.release()
+            if self._directory_lock:
+                self._directory_lock.release()
             self._terminated.set()
 
     # -- startup -------------------------------------------------------------------------

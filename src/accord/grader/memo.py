@@ -5,9 +5,10 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
-from weakref import WeakValueDictionary
 
 from cachetools import LRUCache
+
+from accord.system.locks import KeyedLocks
 
 
 class Memo[T]:
@@ -16,7 +17,7 @@ class Memo[T]:
     def __init__(self, max_entries: int) -> None:
         self._values: LRUCache[str, T] = LRUCache(max_entries)
         self._lock = threading.Lock()
-        self._key_locks: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()
+        self._key_locks = KeyedLocks[str]()
 
     def get(self, key: str, compute: Callable[[], T]) -> T:
         return self.get_many([key], lambda _: {key: compute()})[key]
@@ -28,9 +29,7 @@ class Memo[T]:
         values = self._look_up(keys)
         with ExitStack() as held:
             for key in sorted(set(keys) - values.keys()):  # a fixed order prevents deadlocks
-                with self._lock:
-                    key_lock = self._key_locks.setdefault(key, threading.Lock())
-                held.enter_context(key_lock)
+                held.enter_context(self._key_locks[key])
             values |= self._look_up(keys)
             if missing := [key for key in keys if key not in values]:
                 values |= compute(missing)

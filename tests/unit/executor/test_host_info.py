@@ -36,14 +36,12 @@ def test_empty_key_error_explains_the_fix(tmp_path):
 
 
 def test_a_directory_serves_one_process_at_a_time(tmp_path):
-    first, second = host_info.DirectoryLock(tmp_path), host_info.DirectoryLock(tmp_path)
-    first.acquire()
+    first = host_info.lock_data_directory(tmp_path)
     with pytest.raises(NameTaken, match="Another executor runs on"):
-        second.acquire()
+        host_info.lock_data_directory(tmp_path)
     first.release()
     first.release()
-    second.acquire()
-    second.release()
+    host_info.lock_data_directory(tmp_path).release()
 
 
 def test_the_name_is_the_configured_one_else_the_host_s(monkeypatch):

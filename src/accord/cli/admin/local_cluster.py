@@ -22,7 +22,6 @@ from accord.boot import decommission, pidfile, services
 from accord.boot.data_dir import (
     LOOPBACK_HOST,
     DataLayout,
-    FileLock,
     LocalNode,
     NodePlacement,
     make_private_dir,
@@ -44,6 +43,7 @@ from accord.sandbox.uids import UIDS_PER_EXECUTOR
 from accord.stores.old_formats.node_settings import migrate_node_settings
 from accord.system.clock import SystemClock, SystemIds
 from accord.system.disk import replace_file
+from accord.system.locks import FileLock
 from accord.tls.authority import create_authority, load_authority
 
 NODE_STOP_TIMEOUT_SECONDS = 120.0

@@ -6,8 +6,6 @@ Several processes may have the file open, so write transactions are short and co
 
 from __future__ import annotations
 
-import fcntl
-import os
 import re
 import shutil
 import sqlite3
@@ -28,6 +26,7 @@ from accord.ports.clock import Clock
 from accord.stores.directory import check_not_lost
 from accord.stores.paging import SearchTimeout, monotonic
 from accord.system import disk
+from accord.system.locks import FileLock
 
 APPLICATION_ID = int.from_bytes(b"Acrd")
 """The value in the SQLite file header that marks Accord's databases."""
@@ -72,16 +71,10 @@ def translate_error(error: Exception) -> AccordError:
     return AccordError(f"The store failed: {type(error).__name__}: {error}.")
 
 
-@contextmanager
-def lock_directory(directory: Path) -> Iterator[None]:
-    """Lock the directory while opening a database. Concurrent opens can make SQLite fail instead of wait."""
+def lock_directory(directory: Path) -> FileLock:
+    """Return the lock to hold while opening a database. Concurrent opens can fail instead of waiting."""
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(descriptor)
+    return FileLock(directory)
 
 
 def check_library() -> None:

@@ -7,8 +7,7 @@ size is a stored counter. It is not updated atomically with a snapshot, so ``Swe
 from __future__ import annotations
 
 import itertools
-import threading
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterator
 
 from msgspec.structs import replace
@@ -22,6 +21,7 @@ from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.document_quota import DocumentQuota
 from accord.judicator.records.versioned import scan_all, update_value
 from accord.ports.store import KeyValue, KeyValueStore
+from accord.system.locks import KeyedLocks
 
 SNAPSHOT_PREFIX = "snapshot/"
 USAGE_PREFIX = "snapshot-bytes/"
@@ -49,7 +49,7 @@ class SnapshotStore:
             "snapshots and builds of one name",
             lambda _: (_MAX_SNAPSHOTS_PER_NAME, _MAX_BYTES_PER_NAME),
         )
-        self._usage_locks: defaultdict[UserName, threading.Lock] = defaultdict(threading.Lock)
+        self._usage_locks = KeyedLocks[UserName]()
         """Without these, hundreds of concurrent builds would exhaust their compare-and-swap attempts."""
 
     def get(self, user: UserName, name: str, snapshot_id: str) -> Snapshot:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 import threading
-from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -24,6 +23,7 @@ from accord.core.model.task import ExplicitFields
 from accord.core.model.units import format_size
 from accord.gateway.api.intake.contents import PendingBlobs, is_blob_reference
 from accord.gateway.api.intake.stored_blobs import StoredBlob
+from accord.system.locks import KeyedLocks
 
 MAX_CASE_LIST_BYTES = 4 << 20
 MAX_COPIED_BYTES = 32 << 20
@@ -70,15 +70,14 @@ class UploadedCases:
         self._lock = threading.Lock()
         self._packs: LRUCache[bytes, PackedCases] = LRUCache(_MAX_CACHED_PACKS)
         self._verified_packs: LRUCache[Digest, None] = LRUCache(_MAX_CACHED_PACKS)
-        self._user_locks: defaultdict[UserName, threading.Lock] = defaultdict(threading.Lock)
+        self._user_locks = KeyedLocks[UserName]()
 
     def get_user_lock(self, user: UserName) -> threading.Lock:
         """Return the lock to hold while a list of this user is in memory.
 
         It bounds the memory that small requests can claim, and lets concurrent tasks share one pack.
         """
-        with self._lock:
-            return self._user_locks[user]
+        return self._user_locks[user]
 
     def download(self, blob: Content, blobs: PendingBlobs) -> CaseList:
         """Return the test cases in a blob. Raises Invalid, TooLarge, NotFound or Corrupt."""
