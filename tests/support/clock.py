@@ -46,6 +46,9 @@ class FakeClock:
         with self._changed:
             return self._monotonic
 
+    def sleep(self, seconds: float) -> None:
+        self.wait_event(threading.Event(), seconds)
+
     def wait(self, condition: threading.Condition, timeout: float | None) -> bool:
         """Wait on a held condition. Return False on timeout."""
 

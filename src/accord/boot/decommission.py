@@ -8,7 +8,6 @@ Only judicator nodes need these steps, because each runs a member of etcd and of
 from __future__ import annotations
 
 import signal
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
@@ -118,7 +117,7 @@ def _becomes_false(condition: Callable[[], bool], clock: Clock) -> bool:
     while condition():
         if clock.monotonic() >= deadline:
             return False
-        clock.wait_event(threading.Event(), _POLL_SECONDS)
+        clock.sleep(_POLL_SECONDS)
     return True
 
 
@@ -131,4 +130,4 @@ def _wait_until_ready(
             log_file = layout.log_file(service)
             cause = read_failure_cause(log_file) or "it has logged no error"
             raise Unavailable(f"{service} does not work yet: {cause}. Its full log is {log_file}")
-        clock.wait_event(threading.Event(), _POLL_SECONDS)
+        clock.sleep(_POLL_SECONDS)

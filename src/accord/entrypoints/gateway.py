@@ -194,7 +194,6 @@ def _announce(judicator: Judicator) -> None:
     After its first call, the RPC client contacts the judicators periodically. Without that, they
     would log a gateway that gets no requests as down.
     """
-    import threading
     from contextlib import suppress
 
     from accord.core.model.errors import AccordError
@@ -204,7 +203,7 @@ def _announce(judicator: Judicator) -> None:
         with suppress(AccordError):  # the health check reports an unreachable judicator
             judicator.registered_judicators()
             return
-        SystemClock().wait_event(threading.Event(), _ANNOUNCE_RETRY_SECONDS)
+        SystemClock().sleep(_ANNOUNCE_RETRY_SECONDS)
 
 
 def _patch_standard_library() -> None:

@@ -17,6 +17,9 @@ class Clock(Protocol):
     def monotonic(self) -> float:
         """Return seconds since an arbitrary point; never decreases."""
 
+    def sleep(self, seconds: float) -> None:
+        """Pause the calling thread. A duration of zero or less is no pause."""
+
     def wait(self, condition: threading.Condition, timeout: float | None) -> bool:
         """Wait on an acquired condition for at most ``timeout`` seconds. Return False on timeout."""
 

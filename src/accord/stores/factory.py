@@ -5,7 +5,6 @@ are imported lazily.
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from functools import partial
@@ -309,4 +308,4 @@ def _wait_for_judicators_to_exit(settings: Settings) -> None:
         if clock.monotonic() >= deadline:
             names = ", ".join(member.name for member in running)
             raise Unavailable(f"Judicators {names} are still running. Stop their nodes.")
-        clock.wait_event(threading.Event(), _POLL_INTERVAL_SECONDS)
+        clock.sleep(_POLL_INTERVAL_SECONDS)

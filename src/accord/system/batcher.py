@@ -30,7 +30,7 @@ class Batcher[T]:
             threading.Thread(target=self._flush_later, name="batcher", daemon=True).start()
 
     def _flush_later(self) -> None:
-        self._clock.wait_event(threading.Event(), BATCH_DELAY_SECONDS)
+        self._clock.sleep(BATCH_DELAY_SECONDS)
         self.flush()
 
     def flush(self) -> None:

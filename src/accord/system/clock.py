@@ -36,6 +36,9 @@ class SystemClock:
     def monotonic(self) -> float:
         return time.monotonic()
 
+    def sleep(self, seconds: float) -> None:
+        time.sleep(max(0.0, seconds))
+
     def wait(self, condition: threading.Condition, timeout: float | None) -> bool:
         """Wait on a condition whose lock is held. Return False on timeout."""
         return condition.wait(timeout)
@@ -210,4 +213,4 @@ def poll_until[T](
         if waited >= seconds:
             raise TimeoutError(f"not within {seconds:g} s: {description or probe}")
         pause = min(max(_MIN_POLL_SECONDS, waited / 20), _MAX_POLL_SECONDS)
-        clock.wait_event(threading.Event(), pause)
+        clock.sleep(pause)

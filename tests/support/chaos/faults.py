@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import random  # noqa: TID251  # a seed must reproduce the faults
-import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext
@@ -87,7 +86,7 @@ def briefly(inject: Injector) -> Injector:
 
     def hold(machines: ChaosCluster, name: str) -> None:
         with inject(machines, name):
-            SystemClock().wait_event(threading.Event(), OUTAGE_SECONDS)
+            SystemClock().sleep(OUTAGE_SECONDS)
 
     return once(hold)
 

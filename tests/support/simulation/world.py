@@ -90,6 +90,9 @@ class World(FakeIds):
         if self.violation:
             raise Halt
 
+    def sleep(self, seconds: float) -> None:
+        self.run(seconds)
+
     def wait_event(self, event: threading.Event, timeout: float | None) -> bool:
         assert timeout is not None
         self.run(timeout, event.is_set)

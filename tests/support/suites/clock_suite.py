@@ -34,6 +34,14 @@ class ClockSuite:
         times = [self.clock.monotonic() for _ in range(1000)]
         assert times == sorted(times)
 
+    def test_sleep_lasts_its_time(self) -> None:
+        before = self.clock.monotonic()
+        self.clock.sleep(-1)
+        join = in_background(partial(self.clock.sleep, 0.05))
+        self.let_pass(0.05)
+        join()
+        assert self.clock.monotonic() - before >= 0.05
+
     def test_condition_wait_times_out(self) -> None:
         condition = threading.Condition()
         before = self.clock.monotonic()

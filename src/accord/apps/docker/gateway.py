@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
@@ -103,7 +102,7 @@ class Gateway:
 
             failure_count += 1
             delay = exponential_delay(failure_count, _MIN_RETRY_SECONDS, _MAX_RETRY_SECONDS)
-            self.clock.wait_event(threading.Event(), max(min_delay, delay))
+            self.clock.sleep(max(min_delay, delay))
 
 
 def delete_each[T](delete: Callable[[T], None], items: Sequence[T]) -> None:

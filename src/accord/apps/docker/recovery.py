@@ -125,7 +125,7 @@ class Recovery:
                 self._repeat(entry, lost.restart_count)
 
             pause = following.opened_at - entry.ended_at if following else _MAX_PAUSE_SECONDS
-            self.clock.wait_event(threading.Event(), min(pause, _MAX_PAUSE_SECONDS))
+            self.clock.sleep(min(pause, _MAX_PAUSE_SECONDS))
         return lost.restart_count
 
     def _repeat(self, entry: Entry, restart_count: int) -> None:

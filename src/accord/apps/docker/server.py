@@ -12,7 +12,6 @@ import socketserver
 import struct
 import tempfile
 import termios
-import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
@@ -280,9 +279,9 @@ class Stream:
                 delay = exponential_delay(
                     attempt, _MIN_HEADER_POLL_SECONDS, _MAX_HEADER_POLL_SECONDS
                 )
-                clock.wait_event(threading.Event(), delay)
+                clock.sleep(delay)
         except OSError:  # only Linux tells how much is unread
-            clock.wait_event(threading.Event(), _HEADER_GUESS_SECONDS)
+            clock.sleep(_HEADER_GUESS_SECONDS)
 
     def receive(self) -> Iterator[bytes]:
         """Yield the client's input until it ends."""

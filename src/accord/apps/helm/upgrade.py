@@ -7,8 +7,6 @@ or without Helm's hooks. If the new image cannot be pulled, the other judicators
 
 from __future__ import annotations
 
-import threading
-
 from accord.apps.helm.namespace import Namespace
 from accord.cli.connection import print_progress
 from accord.ports.clock import Clock
@@ -33,4 +31,4 @@ def wait_for_other_versions(namespace: Namespace, version: str, clock: Clock) ->
                 print_progress(f"Stopping {pod.name}, which runs {pod.version} and not {desired}")
                 namespace.delete_pod(pod)
                 deleted.add(pod)
-        clock.wait_event(threading.Event(), _POLL_INTERVAL_SECONDS)
+        clock.sleep(_POLL_INTERVAL_SECONDS)

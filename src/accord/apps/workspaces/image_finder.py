@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import functools
 import re
-import threading
 from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
@@ -107,7 +106,7 @@ class ImageFinder:
         self._check_wanted()
 
     def wait(self, seconds: float, _reason: str = "", /) -> None:
-        self._clock.wait_event(threading.Event(), seconds)
+        self._clock.sleep(seconds)
         self._check_wanted()
 
     def _store(self, chunks: Iterator[bytes]) -> Content:

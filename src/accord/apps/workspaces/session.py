@@ -10,7 +10,6 @@ import math
 import operator
 import posixpath
 import signal
-import threading
 from collections.abc import Callable, Generator, Iterable, Mapping
 from concurrent import futures
 from functools import partial
@@ -227,7 +226,7 @@ class Session:
             delay = backoff.next()
             if isinstance(failure, NoRoom):
                 delay *= _NO_ROOM_DELAY_FACTOR
-            self._clock.wait_event(threading.Event(), delay)
+            self._clock.sleep(delay)
 
         if client is None:
             raise failure
@@ -567,7 +566,7 @@ class Session:
         while (turn := self._try_transfer(direction, 2 * MAX_CHUNK_BYTES)) is None:
             if self._clock.monotonic() >= deadline:
                 break
-            self._clock.wait_event(threading.Event(), _TRANSFER_POLL_SECONDS)
+            self._clock.sleep(_TRANSFER_POLL_SECONDS)
         return turn
 
     def abandon(self, process: ProcessInfo) -> None:

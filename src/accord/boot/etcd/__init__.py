@@ -190,7 +190,7 @@ def _remove_with_retries(
             is_permanent = isinstance(error, EtcdRefused) and error.grpc_code != GRPC_UNAVAILABLE
             if is_permanent or clock.monotonic() >= deadline:
                 raise
-            clock.wait_event(threading.Event(), 0.5)
+            clock.sleep(0.5)
         else:
             _log.info("A member was removed", extra={"action": "removed", "member": member.name})
             return

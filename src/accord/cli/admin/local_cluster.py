@@ -10,7 +10,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -354,7 +353,7 @@ class LocalCluster:
                 if node in ready:
                     self._notify(f"{node.name} works")
                     waiting.remove(node)
-            self._clock.wait_event(threading.Event(), _POLL_INTERVAL_SECONDS)
+            self._clock.sleep(_POLL_INTERVAL_SECONDS)
 
     def _terminate(self, started: Sequence[subprocess.Popen[bytes]]) -> None:
         """Stop Boot processes that may not have written their pid files yet."""

@@ -7,7 +7,6 @@ import json
 import logging
 import os
 import sys
-import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime
@@ -169,7 +168,7 @@ def print_logs(
         entries = _merge(reader.read_last(count) for reader in readers.values())
         print_entries(entries[max(0, len(entries) - count) :])
         while follow:
-            SystemClock().wait_event(threading.Event(), _POLL_INTERVAL_SECONDS)
+            SystemClock().sleep(_POLL_INTERVAL_SECONDS)
             open_new_logs()
             print_entries(_merge(reader.read_new() for reader in readers.values()))
 

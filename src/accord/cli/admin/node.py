@@ -5,7 +5,6 @@ from __future__ import annotations
 import platform
 import signal
 import sys
-import threading
 from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Annotated, Any
@@ -250,7 +249,7 @@ def _with_discovered_host(settings: Settings) -> Settings:
         if not announced:
             print_progress(f"Waiting until {settings.etcd.discover} lists this node")
             announced = True
-        clock.wait_event(threading.Event(), _DNS_POLL_INTERVAL_SECONDS)
+        clock.sleep(_DNS_POLL_INTERVAL_SECONDS)
     return replace(settings, node=replace(settings.node, host=host))
 
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-import threading
 import zlib
 from functools import partial
 
@@ -81,7 +80,7 @@ class _PostedForm:
                     "This form was sent before, and has no answer yet. Reload this page to wait "
                     "for it, or open the form's page again to see what has changed."
                 )
-            clock.wait_event(threading.Event(), _POLL_SECONDS)
+            clock.sleep(_POLL_SECONDS)
         return None
 
     def settle(self, stored: bytes) -> None:

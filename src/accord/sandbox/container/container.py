@@ -354,7 +354,7 @@ class Container:
                 cgroup.freeze()
                 if cgroup.is_frozen():
                     return
-            self._clock.wait_event(threading.Event(), _FREEZE_POLL_SECONDS)
+            self._clock.sleep(_FREEZE_POLL_SECONDS)
         raise Unavailable("The workspace's processes could not be suspended in time. Try again.")
 
     def kill(self) -> None:
@@ -474,7 +474,7 @@ class Container:
         while not self._is_killed and self._clock.monotonic() < deadline:
             if not self.is_alive:
                 return True
-            self._clock.wait_event(threading.Event(), _KILL_INTERVAL_SECONDS)
+            self._clock.sleep(_KILL_INTERVAL_SECONDS)
         return False
 
     # -- files -------------------------------------------------------------------------------

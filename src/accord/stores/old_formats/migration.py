@@ -6,7 +6,6 @@ The progress is stored, so a migration that was killed resumes. It repeats at mo
 from __future__ import annotations
 
 import functools
-import threading
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
@@ -106,7 +105,7 @@ def _wait_for_other_judicator(store: RewritableStore, clock: Clock) -> None:
     seen = store.read_migration()
     seen_at = clock.monotonic()
     while seen.step and clock.monotonic() < seen_at + TAKEOVER_SECONDS:
-        clock.wait_event(threading.Event(), _POLL_INTERVAL_SECONDS)
+        clock.sleep(_POLL_INTERVAL_SECONDS)
         if (progress := store.read_migration()) != seen:
             seen = progress
             seen_at = clock.monotonic()

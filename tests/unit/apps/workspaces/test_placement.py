@@ -154,7 +154,7 @@ def send_through_a_loss(world, meanwhile, failure):
     clock = SimpleNamespace(
         now=world.clock.now,
         monotonic=world.clock.monotonic,
-        wait_event=lambda _, seconds: world.clock.advance(seconds),
+        sleep=world.clock.advance,
     )
     services: Any = SimpleNamespace(
         judicator=SimpleNamespace(channel=SimpleNamespace(send=send)), clock=clock, ids=FakeIds()

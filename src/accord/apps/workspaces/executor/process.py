@@ -287,7 +287,7 @@ class Process:
 
     def _wait_for_turn_to_drop(self) -> None:
         with self._container.group.pause_lock:
-            self._clock.wait_event(threading.Event(), _DISCARD_PAUSE_SECONDS)
+            self._clock.sleep(_DISCARD_PAUSE_SECONDS)
 
     def _discard_output(self) -> None:
         """Leave the output of background children to the agent. They must neither block nor get SIGPIPE.

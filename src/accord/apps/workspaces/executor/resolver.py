@@ -65,7 +65,7 @@ class _Waiter:
         """Do nothing."""
 
     def wait(self, seconds: float, _reason: str, /) -> None:
-        self._clock.wait_event(threading.Event(), seconds)
+        self._clock.sleep(seconds)
 
 
 class Resolver:
