@@ -10,7 +10,6 @@ from difflib import get_close_matches
 _MAX_SUGGESTIONS = 4
 _MIN_SIMILARITY = 0.75
 _OTHER_NAMES = {
-    "assignment": "course assignment",
     "batch cancel": "cancel",
     "batch delete": "delete",
     "batch get": "get",
@@ -18,15 +17,8 @@ _OTHER_NAMES = {
     "config list": "config show",
     "course add": "course create, accord course member add, or accord course assignment set",
     "course assignment create": "course assignment set",
-    "dead-letters": "list --dead-letters",
     "down": "cluster down. To stop accord up, press Ctrl-C in its terminal",
-    "health": "node status",
-    "judicator": "status",
-    "node executor": "node run executor",
-    "node gateway": "node run gateway",
-    "node judicator": "node run judicator",
     "problem create": "problem init",
-    "scaling": "executor pool",
     "server": "up",
     "start": "up",
     "stop": "cancel for a task. To stop accord up, press Ctrl-C in its terminal",
@@ -148,7 +140,7 @@ def _match_words(words: Sequence[str], names: Sequence[str]) -> list[str]:
 
 
 def _make_singular(word: str, names: Sequence[str]) -> str:
-    known = {"task", "judicator", *_STANDARD_WORDS, *" ".join(names).split()}
+    known = {"task", *_STANDARD_WORDS, *" ".join(names).split()}
     forms = (word, word.removesuffix("s"), word.removesuffix("es"))
     return next((form for form in forms if form in known), word)
 

@@ -107,17 +107,12 @@ def test_overview_has_each_command_once_with_its_own_summary():
             "accord course create, accord course member add, or accord course assignment set",
         ),
         ("course members algo", "accord course member list"),
-        ("dead-letters", "accord list --dead-letters"),
         ("executors --drain a", "accord executor list"),
-        ("health", "accord node status"),
         ("install java", "accord language install, or accord admin install"),
         ("join", "accord node join"),
-        ("judicators", "accord status"),
         ("language remove c", "accord language delete"),
         ("login", "accord user login"),
-        ("node executor --data x", "accord node run executor"),
         ("purge 01J", "accord delete"),
-        ("scaling pin lab 4", "accord executor pool pin"),
         ("storage", "accord user storage"),
         ("batch cancel 01J", "accord cancel"),
         ("create workspace", "accord workspace create"),
@@ -135,7 +130,7 @@ def test_overview_has_each_command_once_with_its_own_summary():
         ("nonsense", "accord --help"),
     ],
 )
-def test_a_removed_or_guessed_command_gets_one_line_of_advice(accord, guess, advice):
+def test_a_guessed_command_gets_one_line_of_advice(accord, guess, advice):
     code, out, err = accord(*guess.split())
     assert (code, out, err.count("\n")) == (2, "", 1)
     assert err.endswith(f": {advice}\n")

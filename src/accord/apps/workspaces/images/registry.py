@@ -15,13 +15,13 @@ import itertools
 import re
 import socket
 import ssl
-import sys
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import Protocol
 from urllib.parse import urlencode, urljoin, urlsplit
 
 import msgspec
 import urllib3
+from compression import zstd
 from msgspec.structs import replace
 from werkzeug.datastructures import WWWAuthenticate
 
@@ -45,11 +45,6 @@ from accord.core.model.network import is_public_address
 from accord.core.model.result import Content
 from accord.core.model.spec import Image
 from accord.ports.clock import Clock
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 _ACCEPTED_TYPES = (*MANIFEST_TYPES, "*/*")
 _DIGEST_PATTERN = re.compile(r"sha256:[0-9a-f]{64}")
