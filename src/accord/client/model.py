@@ -263,6 +263,8 @@ class Case(Usage):
     """
     feedback: Feedback | None = None
     """Feedback on the mismatch, if the output is wrong."""
+    test_skipped: bool | None = None
+    """True if the function test has skipped itself. The verdict is then ok, without points."""
     test_isolation: TestIsolation | None = None
     """For a test that calls the program's functions: whether it ran ``isolated`` in a sandbox of its own,
     and otherwise the ``reason``.

@@ -71,6 +71,8 @@ class CheckResult(msgspec.Struct, frozen=True):
     """The fraction of the points that the output earns."""
     points: float | None = None
     """The absolute score, if a Kattis output validator or an aggregator gave one."""
+    test_skipped: bool = False
+    """True if the test was a part of a script that has skipped itself (see accord_isolation/parts.py)."""
     has_withheld_changes: bool = False
     """True if a test that calls the program's functions from another sandbox exchanged a value with
     it, and one side then changed its copy without the other side seeing the change.

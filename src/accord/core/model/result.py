@@ -266,6 +266,8 @@ class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
     test_isolation: TestIsolation | None = None
     """Whether the function test was isolated from the program. None for other kinds of test case."""
+    test_skipped: bool = False
+    """True if the function test has skipped itself. The verdict is then ok, without points."""
 
 
 class EncodedCases(msgspec.Struct, frozen=True, kw_only=True):
@@ -425,6 +427,7 @@ class _CaseDetails(msgspec.Struct, frozen=True, array_like=True):
     index: int | None
     runs: int = 1
     test_isolation: TestIsolation | None = None
+    test_skipped: bool = False
 
 
 _decode_details = Decoder(tuple[_CaseDetails, ...])

@@ -103,6 +103,7 @@ class CaseOutcome(msgspec.Struct, frozen=True, kw_only=True):
     """The fraction of its points that the test case earned."""
     points: float | None = None
     """The absolute score, if a Kattis output validator gave one."""
+    test_skipped: bool = False
     score_warning: str = ""
     streams: tuple[bytes | SpilledStream, ...] = (b"", b"")
     """The program's stdout and stderr."""
@@ -395,15 +396,18 @@ def _run_passes(
         outputs.discard()
         raise
 
-    if is_hidden:
-        outputs.discard()
-        result = replace(result, output_files={}, dropped_output_files=())
-        return CaseOutcome(index=index, result=result, share=check.share, points=check.points)
-    return CaseOutcome(
+    outcome = CaseOutcome(
         index=index,
         result=result,
         share=check.share,
         points=check.points,
+        test_skipped=check.test_skipped,
+    )
+    if is_hidden:
+        outputs.discard()
+        return replace(outcome, result=replace(result, output_files={}, dropped_output_files=()))
+    return replace(
+        outcome,
         score_warning=check.score_warning,
         streams=tuple(_detach_stream(outputs, name) for name in STREAM_NAMES),
         file_paths={digest: str(path) for digest, path in outputs.blob_paths.items()},

@@ -30,7 +30,7 @@ from accord.core.grading.cases import (
 )
 from accord.core.grading.checks import CheckResult
 from accord.core.grading.exposure import starts_confidential
-from accord.core.grading.function_tests import SKIPPED_SHARE, has_function_tests
+from accord.core.grading.function_tests import has_function_tests
 from accord.core.grading.groups import AggregatorCall, Scorer, share_of
 from accord.core.grading.redaction import shows_only_score
 from accord.core.model import serialization
@@ -487,7 +487,9 @@ class CaseMerger:
                 self._discard_files(outcome)
                 outcome = replace(_without_outputs(outcome), index=index)
             outcome = self._merge_output_files(outcome)
-            check = CheckResult(outcome.result.verdict, None, outcome.share, outcome.points)
+            check = CheckResult(
+                outcome.result.verdict, None, outcome.share, outcome.points, outcome.test_skipped
+            )
             self._merge(outcome, share_of(self._plan.spec.cases[index], check))
             self.merged_end = index + 1
             self._count_timeouts(check)
@@ -497,7 +499,7 @@ class CaseMerger:
         spec = self._plan.spec
         if check.verdict is Verdict.TIME_LIMIT:
             self._timeout_count += 1
-        self._has_passed |= check.verdict is Verdict.OK and check.share != SKIPPED_SHARE
+        self._has_passed |= check.verdict is Verdict.OK and not check.test_skipped
         if has_too_many_timeouts(spec, self._timeout_count, has_passed=self._has_passed):
             self._scorer.stop_at_failure = True
             self._is_cut_short = self.merged_end < len(spec.cases)
@@ -563,6 +565,8 @@ class CaseMerger:
             ranges[name] = start, merged.size
 
         case = make_case_result(outcome.result, share, **ranges, runs=outcome.runs)
+        if outcome.test_skipped:
+            case = replace(case, test_skipped=True)
         follows_skip = outcome.index != len(self._results)
         self._results.append(replace(case, index=outcome.index) if follows_skip else case)
 

@@ -13,7 +13,6 @@ from concurrent.futures import ThreadPoolExecutor
 import msgspec
 
 from accord.client import Case, Client
-from accord.core.grading.function_tests import SKIPPED_SHARE
 from accord.grader.tasks.builder import ProgramToJudge, TaskBuilder
 from accord.grader.tasks.excerpts import MAX_EXCERPT_CHARS, PublicTest
 from accord.grader.tasks.kinds.base import Stage
@@ -122,7 +121,7 @@ class RunReader:
                 position=positions[case.number - 1],
                 verdict=str(case.verdict),
                 score=case.points or 0.0,
-                is_skipped=case.test_isolation is not None and case.points == SKIPPED_SHARE,
+                is_skipped=bool(case.test_skipped),
                 message=case.feedback.message if case.feedback else "",
             )
             for case in results

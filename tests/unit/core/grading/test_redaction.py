@@ -147,7 +147,7 @@ WITHHELD_FIELDS: dict[type[msgspec.Struct], set[str]] = {
     ComparisonRun: {"message"},
     Result: {"group_points", "output_files", "dropped_output_files"},
     StepResult: {"processes", "bytes_written"},
-    CaseResult: {"exit_code", "signal", "stdout", "stderr", "share"},
+    CaseResult: {"exit_code", "signal", "stdout", "stderr", "share", "test_skipped"},
     Isolation: {"write_back", "used_interface", "entry_points"},
 }
 
@@ -225,6 +225,7 @@ MODES_BY_FIELD: dict[type[msgspec.Struct], dict[str, set[str]]] = {
         **dict.fromkeys(("verdict", "limit", "index", "runs", "test_isolation"), WITH_TESTS),
         **dict.fromkeys(("wall_time", "cpu_time", "peak_memory"), WITH_TESTS),
         **dict.fromkeys(("exit_code", "signal", "stdout", "stderr", "feedback", "share"), NEVER),
+        "test_skipped": NEVER,
     },
     Isolation: {
         **dict.fromkeys(("isolated", "unsupported"), ALWAYS),

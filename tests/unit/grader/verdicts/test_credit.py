@@ -27,7 +27,7 @@ def make_run(row: dict[str, Any], verdict: str, *cases: CaseRun, **line: Any) ->
 
 
 def make_case(position: int, score: float, *, is_skipped: bool = False) -> CaseRun:
-    verdict = "ok" if score else "wrong_answer"
+    verdict = "ok" if score or is_skipped else "wrong_answer"
     return CaseRun(position=position, verdict=verdict, score=score, is_skipped=is_skipped)
 
 
@@ -53,7 +53,7 @@ def test_scores_are_listed_in_the_rows_order_and_a_test_that_has_not_run_scores_
     ("cases", "line", "score"),
     [
         ([make_case(0, 1), make_case(1, 0)], {}, 1 / 4),
-        ([make_case(0, 1), make_case(1, 0.001, is_skipped=True)], {}, 1 / 3),
+        ([make_case(0, 1), make_case(1, 0, is_skipped=True)], {}, 1 / 3),
         ([make_case(n, 1) for n in range(4)], {}, 3 / 4),
         ([make_case(0, 1)], {"test_isolation": UNSUPPORTED}, 0),
     ],
