@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from accord.boot.data_dir import DataLayout
 from accord.boot.process import DRAIN_SIGNAL, RotatingLog, ServiceProcess, ServiceSpec
 from accord.boot.startup import RECENT_OUTPUT_LINES, ProgressMonitor, find_failure_cause
-from accord.core.model.failures import exponential_delay
+from accord.core.model.backoff import exponential_delay
 from accord.ports.clock import Clock
 from accord.system import logs
 

@@ -17,6 +17,7 @@ from typing import IO
 from msgspec.structs import replace
 
 from accord.core.cluster.node_identity import EXECUTOR
+from accord.core.model.backoff import Backoff
 from accord.core.model.blob_groups import group_small_blobs, is_small
 from accord.core.model.errors import (
     AccordError,
@@ -28,7 +29,6 @@ from accord.core.model.errors import (
     TooLarge,
     Unavailable,
 )
-from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest
 from accord.core.model.result import EMPTY_CONTENT, Content, ErrorClass, Failure, inline_content
 from accord.executor.job import Job

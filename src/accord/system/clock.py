@@ -14,7 +14,7 @@ from contextvars import copy_context
 from datetime import UTC, datetime
 from functools import partial
 
-from accord.core.model.failures import exponential_delay
+from accord.core.model.backoff import exponential_delay
 from accord.core.model.ids import BatchId, TaskId, TokenId, encode_ulid
 from accord.ports.clock import Clock
 from accord.system import logs

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from accord.core.model.failures import must_run_alone
 from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.core.model.retries import must_run_alone
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.core.scheduling.matching import should_avoid

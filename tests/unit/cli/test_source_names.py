@@ -14,7 +14,7 @@ from accord.client import Client, spec
 from accord.core.model.errors import Invalid
 from accord.core.model.limits import DEFAULT_MAX_LIMITS
 from accord.gateway.api.intake.retries import apply_changes
-from accord.gateway.api.intake.task import expand_runnable
+from accord.gateway.api.intake.short_form import expand_runnable
 from accord.gateway.api.intake.uploads import file_to_field_value
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import signal
 
 from accord.core.lifecycle.status import Reason, reason_of, result_of
-from accord.core.model.failures import KILLS_EXECUTORS_MESSAGE
 from accord.core.model.result import Result, StepResult, Verdict, inline_content
+from accord.core.model.retries import KILLS_EXECUTORS_MESSAGE
 from accord.core.model.task import Task
 
 _KILLED_RESULT = Result(

@@ -11,7 +11,7 @@ from accord.client import AccordClientError, Forbidden, Invalid, NotFound
 from accord.client.transport import new_idempotency_key
 from accord.client.workspace_model import NoRoom
 from accord.client.workspaces import WorkspaceClient, WorkspaceOptions
-from accord.core.model.failures import exponential_delay
+from accord.core.model.backoff import exponential_delay
 from accord.ports.clock import Clock
 
 _OUTAGE_TIMEOUT_SECONDS = 180.0

@@ -41,6 +41,7 @@ from accord.apps.workspaces.protocol import (
     Start,
 )
 from accord.apps.workspaces.waiting_client import WaitingClient, describe_failed_start
+from accord.core.model.backoff import Backoff
 from accord.core.model.errors import (
     AccordError,
     Invalid,
@@ -52,7 +53,6 @@ from accord.core.model.errors import (
     Unavailable,
     errors_by_code,
 )
-from accord.core.model.failures import Backoff
 from accord.gateway.buffers import REQUEST_MEMORY, Buffer, MemoryBudget, OverBudget
 from accord.gateway.http.auth import Services
 from accord.rpc.codec import load_service

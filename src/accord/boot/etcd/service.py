@@ -27,8 +27,8 @@ from accord.boot.etcd.readdress import MemberProxy
 from accord.boot.startup import ProgressMonitor
 from accord.config import EtcdSettings
 from accord.core.cluster.etcd_bootstrap import EtcdCluster, EtcdMember
+from accord.core.model.backoff import exponential_delay
 from accord.core.model.errors import Unavailable
-from accord.core.model.failures import exponential_delay
 from accord.ports.clock import Clock
 from accord.programs.locate import Version
 from accord.stores.etcd.client import EtcdRefused, EtcdStatus

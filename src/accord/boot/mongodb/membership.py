@@ -33,8 +33,8 @@ from accord.core.cluster.replica_set import (
     update_addresses,
     voters,
 )
+from accord.core.model.backoff import exponential_delay
 from accord.core.model.errors import AccordError, Invalid, Unavailable
-from accord.core.model.failures import exponential_delay
 from accord.ports.clock import Clock
 from accord.stores.etcd.client import EtcdClient
 from accord.stores.mongodb.client import ETCD_MEMBERS_PREFIX, ETCD_PREFIX, parse_registered_members

@@ -13,7 +13,7 @@ import msgspec
 from accord.core.grading.autograder import MAX_SCORE, has_autograder
 from accord.core.grading.cases import count_runs_by_limits, number_of_cases
 from accord.core.grading.groups import MAX_GROUPS, MAX_POINTS
-from accord.core.model.failures import truncate_exception_info
+from accord.core.model.exception_records import truncate_exception_info
 from accord.core.model.globs import compile_globs
 from accord.core.model.limits import Limits
 from accord.core.model.result import (

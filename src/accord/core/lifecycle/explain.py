@@ -22,17 +22,10 @@ from accord.core.grading.redaction import has_hidden_cases, redact_hidden_cases
 from accord.core.lifecycle.disagreement import describe_differing_results
 from accord.core.lifecycle.sandbox_advice import advise_on_task
 from accord.core.lifecycle.status import Reason, Status, displayed_replica, reason_of, status_of
-from accord.core.model import failures
+from accord.core.model import retries
 from accord.core.model.comparison import is_abandoned
 from accord.core.model.dependencies import failed_dependency, is_blocked, unfinished_dependencies
-from accord.core.model.failures import (
-    FAILED_OUTCOMES,
-    KILLS_EXECUTORS_MESSAGE,
-    NETWORK_OFF,
-    classify_result,
-    count_failed_attempts,
-    must_run_alone,
-)
+from accord.core.model.failures import NETWORK_OFF, classify_result
 from accord.core.model.ids import ExecutorName
 from accord.core.model.languages import install_hint
 from accord.core.model.limits import format_limit
@@ -48,6 +41,12 @@ from accord.core.model.replica import (
     Validity,
 )
 from accord.core.model.result import Result, StepResult, Verdict
+from accord.core.model.retries import (
+    FAILED_OUTCOMES,
+    KILLS_EXECUTORS_MESSAGE,
+    count_failed_attempts,
+    must_run_alone,
+)
 from accord.core.model.spec import ISOLATION_LEVELS, WEAK_ISOLATION_NOTICES
 from accord.core.model.task import Task, quorum_of
 from accord.core.model.units import format_rough_duration, format_seconds, format_size, pluralize
@@ -926,7 +925,7 @@ def _last_fault_note(task: Task) -> str:
 def _attempts_left_note(task: Task) -> str:
     sent = sum(r.sent_time is not None for r in task.replicas)
     replicas_left = max(0, task.spec.redundancy.max_total_replicas - sent)
-    rule_allowance = failures.attempts_left(task)
+    rule_allowance = retries.attempts_left(task)
     if rule_allowance is None:
         return f"At most {pluralize(replicas_left, 'more attempt')} will follow."
     failure_name, attempts = rule_allowance

@@ -49,7 +49,7 @@ from accord.core.lifecycle.transitioner import (
     check_transition,
     timed_out_silently,
 )
-from accord.core.model import comparison, failures
+from accord.core.model import comparison, retries
 from accord.core.model.dependencies import fit_outcomes, unfinished_dependencies
 from accord.core.model.errors import InvalidTransition
 from accord.core.model.ids import BatchId, TaskId
@@ -217,7 +217,7 @@ def _on_claimed(task: Task, event: Claimed, now: float, policy: Policy) -> Task 
         executor=event.executor,
         owner=event.owner,
         volunteer=event.volunteer,
-        alone=failures.must_run_alone(task),
+        alone=retries.must_run_alone(task),
         registration=event.registration,
         sent_time=now,
         report_deadline=now + transitioner.delay_bound(task, policy),
@@ -290,7 +290,7 @@ def _on_reported(task: Task, event: Reported, now: float, policy: Policy) -> Tas
     if isinstance(event.end, Result):
         elapsed = now - (replica.sent_time or now)
         result = sanitize_result(event.end, task.spec, event.cores, elapsed)
-        retry_fields = failures.retry_fields(task, result, now, policy)
+        retry_fields = retries.retry_fields(task, result, now, policy)
         if retry_fields is not None:
             fields = {
                 "result": result,

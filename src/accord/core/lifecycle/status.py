@@ -25,12 +25,7 @@ from accord.core.grading.redaction import (
 )
 from accord.core.model.dependencies import dependency_holders
 from accord.core.model.errors import InvalidTransition
-from accord.core.model.failures import (
-    FAILED_OUTCOMES,
-    FailureKind,
-    classify_replica,
-    describe_failure,
-)
+from accord.core.model.failures import FailureKind, classify_replica, describe_failure
 from accord.core.model.ids import (
     BatchId,
     ExecutorName,
@@ -49,6 +44,7 @@ from accord.core.model.reruns import (
     rerun_holder,
 )
 from accord.core.model.result import Result, StepResult, Verdict
+from accord.core.model.retries import FAILED_OUTCOMES
 from accord.core.model.task import DependencyOutcome, ErrorMask, Scalar, Task
 from accord.core.model.user import AUDIT_USER
 from accord.core.model.volunteers import confirmed_part

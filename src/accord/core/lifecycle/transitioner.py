@@ -23,7 +23,7 @@ import msgspec
 from accord.core.grading.cases import count_runs_by_limits
 from accord.core.grading.checks import check_seconds_per_run
 from accord.core.lifecycle.status import is_done
-from accord.core.model import failures
+from accord.core.model import backoff, retries
 from accord.core.model.dependencies import (
     FIRST_RECHECK_SECONDS,
     RECHECK_INTERVAL_SECONDS,
@@ -279,8 +279,8 @@ def fail_if_hopeless(task: Task, now: float, _policy: Policy) -> Task:
     if task.canonical is not None or task.done_time is not None or is_cancelling(task):
         return task
     mask = error_mask_for(task, tally(counted_replicas(task)))
-    mask |= failures.exhausted_retries_mask(task)
-    if failures.kills_executors(task):
+    mask |= retries.exhausted_retries_mask(task)
+    if retries.kills_executors(task):
         mask |= ErrorMask.KILLS_EXECUTORS
     if now >= task_deadline(task):
         mask |= ErrorMask.DEADLINE
@@ -409,10 +409,10 @@ def create_replicas(task: Task, now: float, policy: Policy) -> Task:
     if needed <= 0:
         return task
 
-    attempt = failures.next_attempt(task, policy)
+    attempt = retries.next_attempt(task, policy)
     returned = [r for r in task.replicas if was_handed_back(r)]
     returns = 1 + returned[-1].handbacks if returned else 0
-    delay = max(attempt.delay, failures.delay_after_handbacks(returns, policy))
+    delay = max(attempt.delay, backoff.delay_after_handbacks(returns, policy))
 
     first_number = 1 + max((r.number for r in task.replicas), default=-1)
     created = [

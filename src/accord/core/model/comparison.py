@@ -28,7 +28,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from accord.core.model import failures
+from accord.core.model import backoff
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.policy import Policy
@@ -122,7 +122,7 @@ def record_failure(run: ComparisonRun, message: str, now: float, policy: Policy)
         run = replace(run, failed_on=(*run.failed_on, run.executor), failed_at=now)
     if attempts >= policy.comparison_attempts:
         return abandon(run, message, policy)
-    delay = failures.delay_after_failures(attempts, policy)
+    delay = backoff.delay_after_failures(attempts, policy)
     return replace(requeue(run), attempts=attempts, not_before=now + delay, message=message)
 
 
@@ -144,8 +144,8 @@ def record_handback(run: ComparisonRun, now: float, policy: Policy) -> Compariso
     is delayed.
     """
     handbacks = run.failed_on.count(run.executor) if run.executor else 0
-    delay = failures.delay_after_failures(handbacks, policy)
-    if run.executor and handbacks < failures.HANDBACKS_BEFORE_BACKOFF:
+    delay = backoff.delay_after_failures(handbacks, policy)
+    if run.executor and handbacks < backoff.HANDBACKS_BEFORE_BACKOFF:
         run = replace(run, failed_on=(*run.failed_on, run.executor))
     return replace(requeue(run), failed_at=now, not_before=now + delay if delay else 0.0)
 

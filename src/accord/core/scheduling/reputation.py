@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from accord.core.model.failures import exponential_delay
+from accord.core.model.backoff import exponential_delay
 from accord.core.model.ids import ExecutorName, UserName
 from accord.core.model.languages import PRESETS
 from accord.core.model.replica import Outcome, Replica, ReplicaState, Validity

@@ -19,9 +19,9 @@ from typing import NamedTuple, Protocol
 from cachetools import LRUCache
 
 from accord.core.grading.case_pack import PackReader
+from accord.core.model.backoff import Backoff
 from accord.core.model.blob_groups import group_small_blobs
 from accord.core.model.errors import AccordError, Corrupt, DamagedInput, Unavailable
-from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, TaskId
 from accord.core.model.result import Content, inline_content, is_damaged
 from accord.executor.cache.disk import (

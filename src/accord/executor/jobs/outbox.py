@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 import msgspec
 
 from accord.core.model import serialization
-from accord.core.model.failures import exponential_delay
+from accord.core.model.backoff import exponential_delay
 from accord.core.model.result import Result
 from accord.executor.job import UNFOLLOWED_INTERVAL_SECONDS, Job
 from accord.executor.jobs.state import JobState

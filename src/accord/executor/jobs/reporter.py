@@ -9,8 +9,8 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from accord.config import ExecutorSettings
+from accord.core.model.backoff import Backoff
 from accord.core.model.errors import AccordError, NoResponse, NotRegistered
-from accord.core.model.failures import Backoff
 from accord.core.scheduling.executor import ExecutorInfo
 from accord.executor.jobs.outbox import Outbox, ReportContent
 from accord.executor.jobs.state import JobState

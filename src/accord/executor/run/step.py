@@ -10,7 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from threading import Event
 
-from accord.core.model.failures import VERDICT_BY_LIMIT, parse_exception_info
+from accord.core.model.exception_records import parse_exception_info
+from accord.core.model.failures import VERDICT_BY_LIMIT
 from accord.core.model.masking import SecretMasker
 from accord.core.model.result import StepResult, Verdict
 from accord.core.model.scripts import forward_arguments

@@ -12,8 +12,9 @@ from accord.client import Task
 from accord.core.grading.cases import MAX_TIMEOUTS_CHECK, TOTAL_TIMEOUT_CHECK
 from accord.core.grading.function_tests import LOAD_CHECK, MISSING_FILE_CHECK, NO_ANSWER_CHECK
 from accord.core.lifecycle.status import Reason, display_status_of
-from accord.core.model.failures import FAILURE_KINDS, KILLS_EXECUTORS_MESSAGE
+from accord.core.model.failures import FAILURE_KINDS
 from accord.core.model.result import SCORE_RANGE_CHECK, TestIsolation
+from accord.core.model.retries import KILLS_EXECUTORS_MESSAGE
 from accord.grader.labels import (
     CODE_LABEL,
     DIFFICULTY_LABEL,

@@ -18,7 +18,7 @@ from accord.client.errors import hide_password
 from accord.client.model import UNFINISHED_STATUSES
 from accord.client.transport import Transport, check_schedulable
 from accord.client.waiting import ExplainingClient
-from accord.core.model.failures import exponential_delay
+from accord.core.model.backoff import exponential_delay
 from accord.core.model.health import USER_PROBLEM_CODES
 from accord.core.model.ids import is_digest
 from accord.core.model.reruns import describe_reruns_with_link

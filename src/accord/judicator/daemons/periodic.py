@@ -8,7 +8,7 @@ from typing import Protocol
 
 from cachetools import LRUCache
 
-from accord.core.model.failures import exponential_delay
+from accord.core.model.backoff import exponential_delay
 from accord.ports.clock import Clock
 from accord.ports.store import Store
 from accord.system import logs

@@ -20,7 +20,7 @@ from cachetools import LRUCache
 
 from accord.core.grading import compare
 from accord.core.lifecycle.events import Claimed, ComparisonClaimed
-from accord.core.model import failures
+from accord.core.model import retries
 from accord.core.model.comparison import full_spec
 from accord.core.model.dependencies import count_shared_bytes
 from accord.core.model.errors import Corrupt
@@ -431,14 +431,14 @@ def make_assignment(task: Task, number: int, registration: RegistrationId) -> As
     outgoing = msgspec.structs.replace(task, replicas=(*own_replicas, *checker_failures))
     if own_replicas and own_replicas[0].memory:
         outgoing = msgspec.structs.replace(
-            outgoing, spec=failures.with_memory(task.spec, own_replicas[0].memory)
+            outgoing, spec=retries.with_memory(task.spec, own_replicas[0].memory)
         )
     if is_comparison_number(number) and task.comparison is not None:
         spec = full_spec(task, task.comparison, builtin_comparator_source())
         outgoing = msgspec.structs.replace(
             outgoing, spec=spec, comparison=None, dependency_outcomes=()
         )
-    may_repeat = not is_comparison_number(number) and failures.may_repeat_interrupted_run(task)
+    may_repeat = not is_comparison_number(number) and retries.may_repeat_interrupted_run(task)
     return AssignedReplica(
         task=outgoing, number=number, registration=registration, may_repeat=may_repeat
     )

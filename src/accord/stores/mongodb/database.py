@@ -25,8 +25,8 @@ from pymongo.errors import (
 from pymongo.read_concern import ReadConcern
 from pymongo.write_concern import WriteConcern
 
+from accord.core.model.backoff import Backoff
 from accord.core.model.errors import AccordError, Conflict, Corrupt, Unavailable
-from accord.core.model.failures import Backoff
 from accord.stores.mongodb.client import Client, discard_connections
 from accord.stores.paging import SearchTimeout
 from accord.system.clock import SystemClock, SystemIds

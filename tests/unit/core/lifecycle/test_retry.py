@@ -17,7 +17,7 @@ from accord.core.lifecycle.status import (
     result_of,
     status_of,
 )
-from accord.core.model import failures
+from accord.core.model import retries
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.limits import MIB
 from accord.core.model.policy import Policy
@@ -205,7 +205,7 @@ def test_memory_limit_grows_up_to_the_max():
     assert limits_mib == [1024, 1536, 1536]
     needs = requirement_class(driver.task)
     assert (needs.memory, needs.reserved_memory) == (2048 * MIB, 1536 * MIB)
-    spec = failures.with_memory(driver.task.spec, 1024 * MIB)
+    spec = retries.with_memory(driver.task.spec, 1024 * MIB)
     assert spec.execute.limits.memory == 1024 * MIB
 
 

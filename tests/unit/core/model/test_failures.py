@@ -7,7 +7,8 @@ import json
 import pytest
 
 from accord.core.model import failures
-from accord.core.model.failures import classify_replica, classify_result, parse_exception_info
+from accord.core.model.exception_records import parse_exception_info
+from accord.core.model.failures import classify_replica, classify_result
 from accord.core.model.replica import Replica
 from accord.core.model.result import ErrorClass, ExceptionInfo, Feedback, StepResult, Verdict
 from tests.support.builders import make_result, make_spec

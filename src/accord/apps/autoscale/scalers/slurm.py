@@ -21,8 +21,8 @@ import msgspec
 from accord.apps.autoscale.settings import SLURM_STOP_SECONDS, PoolSettings
 from accord.boot.services import service_environment
 from accord.config import NodeSettings, Settings, dump
+from accord.core.model.backoff import exponential_delay
 from accord.core.model.errors import Unavailable
-from accord.core.model.failures import exponential_delay
 from accord.core.model.ids import ExecutorName
 from accord.ports.clock import Clock, IdGenerator
 from accord.system import logs

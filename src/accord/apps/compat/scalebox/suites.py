@@ -22,9 +22,9 @@ from accord.core.grading.function_tests import ASSERTION_CHECK, has_function_tes
 from accord.core.lifecycle.sandbox_advice import advise_on_task
 from accord.core.lifecycle.status import Reason, Status, reason_of, result_of, status_of
 from accord.core.model.errors import Invalid, NoResult
-from accord.core.model.failures import KILLS_EXECUTORS_MESSAGE
 from accord.core.model.limits import MIB
 from accord.core.model.result import CaseResult, Content, Result, StepResult, Verdict
+from accord.core.model.retries import KILLS_EXECUTORS_MESSAGE
 from accord.core.model.spec import YEAR_SECONDS
 from accord.gateway.api.cases import case_results
 from accord.gateway.http.fairness import yield_to_others

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from accord.apps.workspaces.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.interface import RelayCalls, WorkspaceCalls
 from accord.apps.workspaces.protocol import Call, Host, Leases, Placement, Reply, Update, Updates
+from accord.core.model.backoff import Backoff
 from accord.core.model.errors import SandboxError, StorageFull, Unavailable
-from accord.core.model.failures import Backoff
 from accord.core.model.result import Content
 from accord.executor.stopping import Stopped
 from accord.executor.uploads import BlobSender

@@ -37,8 +37,8 @@ from accord.apps.workspaces.images.references import (
 )
 from accord.client.proxies import InvalidProxy, find_proxy, make_basic_auth
 from accord.config import is_loopback
+from accord.core.model.backoff import exponential_delay
 from accord.core.model.errors import NotFound, PullFailed
-from accord.core.model.failures import exponential_delay
 from accord.core.model.ids import Digest
 from accord.core.model.images import MAX_IMAGE_DOCUMENT_BYTES, parse_image
 from accord.core.model.network import is_public_address

@@ -59,12 +59,9 @@ from accord.core.model.spec import (
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES, NewTask, Scalar
 from accord.core.model.units import format_size
 from accord.gateway.api.intake.contents import ContentLoader, PendingBlobs
-from accord.gateway.api.intake.task import (
-    TaskParser,
-    convert_document,
-    reject_content,
-    webhook_assimilation,
-)
+from accord.gateway.api.intake.conversion import convert_document, reject_content
+from accord.gateway.api.intake.short_form import webhook_assimilation
+from accord.gateway.api.intake.task import TaskParser
 from accord.gateway.api.intake.uploaded_cases import UploadedCases, has_uploaded_cases
 from accord.gateway.http.errors import call_with_field_prefix, with_field_prefix
 from accord.gateway.http.fairness import run_in_thread, yield_to_others
