@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from werkzeug.exceptions import BadRequest
 
-from accord import config
 from accord.apps.problems.authoring.packages.settings import load_yaml
 from accord.cli.errors import CliError
 from accord.cli.user.batch_params import read_json_object
 from accord.client.nesting import MAX_DEPTH, TooDeep, parse_nested
 from accord.client.text import MAX_TEXT_SIZE, read_text
+from accord.config import loading
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import parse_definition
 from accord.gateway.http.parsing import parse_json_blocking
@@ -23,8 +23,8 @@ from accord.grader.formats.documents import read_documents
 from accord.grader.replies.extraction import Target, extract_code
 
 READERS: dict[str, tuple[str, Callable[[Path], object]]] = {
-    "settings.toml": ("a = %s", config._read_file),
-    "settings.json": ('{"a": %s}', config._read_file),
+    "settings.toml": ("a = %s", loading._read_file),
+    "settings.json": ('{"a": %s}', loading._read_file),
     "accord.yaml": ("a: %s", load_yaml),
     "batch.json": ('{"a": %s}', lambda path: read_json_object(str(path))),
     "samples.jsonl": ('{"a": %s}', lambda path: [*read_documents(path)]),

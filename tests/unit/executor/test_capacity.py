@@ -7,8 +7,7 @@ import resource
 
 import pytest
 
-from accord import config
-from accord.config import ExecutorSettings, GatewaySettings, Settings
+from accord.config import ExecutorSettings, GatewaySettings, Settings, gateway_sizing
 from accord.core.model.limits import MIB
 from accord.executor.capacity import divide_capacity, measure_capacity
 from accord.system import cgroups, proc_self
@@ -62,7 +61,7 @@ def test_a_gateway_has_no_more_streams_than_fit_into_an_ancestor_cgroup(monkeypa
     """uWSGI allocates memory for each in advance, out of the reserve of a standalone server."""
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1 << 20, 1 << 20))
     for name in ("_cgroup_memory_limit", "_measure_stream_resources"):  # bypass their caches
-        monkeypatch.setattr(config, name, getattr(config, name).__wrapped__)
+        monkeypatch.setattr(gateway_sizing, name, getattr(gateway_sizing, name).__wrapped__)
 
     assert GatewaySettings(processes=1).max_streams == 2048
 

@@ -27,6 +27,7 @@ from accord.apps.workspaces.model import (
     owner_key,
 )
 from accord.apps.workspaces.session import Session, split_lines
+from accord.config import gateway_sizing
 from accord.core.model.errors import Invalid, NotDone, TooLarge, Unauthenticated
 from accord.core.model.ids import UserName
 from accord.core.model.network import NetworkRules
@@ -266,7 +267,7 @@ def test_a_list_of_processes_waits_for_the_users_budget(site, monkeypatch):
 )
 def test_a_request_that_a_workspace_can_delay_counts_as_a_stream(site, monkeypatch, method, path):
     monkeypatch.setattr("accord.apps.workspaces.session.OUTAGE_TIMEOUT_SECONDS", 0.0)
-    monkeypatch.setattr(config, "_MAX_STREAMS_PER_PROCESS", 0)
+    monkeypatch.setattr(gateway_sizing, "_MAX_STREAMS_PER_PROCESS", 0)
     body = {"name": "s"} if path.endswith("snapshots") else {}
     response = site.call(method, path, json=body, token=site.token(ANN, Role.SUBMITTER))
     assert (response.status_code, response.headers["Retry-After"]) == (429, "2")

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from werkzeug.exceptions import TooManyRequests
 
-from accord import config
 from accord.apps.workspaces import call_queue, services
 from accord.apps.workspaces.call_queue import QueuedChannel
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.judicator import handler
 from accord.apps.workspaces.model import Setup, Workspace, owner_key
+from accord.config import gateway_sizing
 from accord.core.model.errors import Invalid, NoResponse
 from accord.core.model.ids import UserName
 from accord.core.model.user import LOCAL_USER
@@ -78,7 +78,7 @@ def test_the_number_of_workspaces_follows_from_the_storage_quota(site, monkeypat
 
 
 def test_one_users_streams_leave_room_for_another(site, monkeypatch):
-    monkeypatch.setattr(config, "_MAX_STREAMS_PER_PROCESS", 8)
+    monkeypatch.setattr(gateway_sizing, "_MAX_STREAMS_PER_PROCESS", 8)
     with site.app.test_request_context(), ExitStack() as streams:
         for _ in range(6):
             streams.enter_context(services.hold_stream(UserName("ann")))
@@ -90,7 +90,7 @@ def test_one_users_streams_leave_room_for_another(site, monkeypatch):
 
 @pytest.mark.parametrize("path", ["/api/v1/workspaces", "/sandboxes"])
 def test_creations_leave_streams_for_the_users_workspaces(site, monkeypatch, path):
-    monkeypatch.setattr(config, "_MAX_STREAMS_PER_PROCESS", 8)
+    monkeypatch.setattr(gateway_sizing, "_MAX_STREAMS_PER_PROCESS", 8)
     with site.app.test_request_context(), ExitStack() as streams:
         for _ in range(4):
             streams.enter_context(services.hold_stream(LOCAL_USER, is_creating=True))
