@@ -1,4 +1,4 @@
-"""The results and errors of ``WorkspaceClient``. ``apps/workspaces/api.py`` describes each field."""
+"""The results and errors of ``WorkspaceClient``. ``apps/workspaces/gateway/api.py`` describes each field."""
 
 from __future__ import annotations
 

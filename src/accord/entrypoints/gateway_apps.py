@@ -10,7 +10,7 @@ from accord.apps.evaluation.gateway_extension import EVALUATION
 from accord.apps.lti.gateway_extension import LTI
 from accord.apps.oidc.gateway_extension import OIDC, OWN_TOKENS
 from accord.apps.problems.gateway_extension import PROBLEMS
-from accord.apps.workspaces.gateway_extension import WORKSPACES
+from accord.apps.workspaces.gateway.extension import WORKSPACES
 from accord.gateway.extension import GatewayExtension
 
 APPS: tuple[GatewayExtension, ...] = (

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from accord.apps.workspaces.e2b.ipython_archive import build_ipython_archive
+from accord.apps.workspaces.gateway.e2b.ipython_archive import build_ipython_archive
 from accord.sandbox.launch.code_bundle import read_source
 
 SOURCE = read_source("accord.apps.workspaces.guest.kernel")

@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from accord import config
-from accord.apps.workspaces.builds import Build, Recipe
-from accord.apps.workspaces.image_finder import ImageFinder
+from accord.apps.workspaces.gateway.builds import Build, Recipe
+from accord.apps.workspaces.gateway.image_finder import ImageFinder
 from accord.apps.workspaces.images import registry as client
 from accord.apps.workspaces.images.credentials import Login, find_login, read_logins
 from accord.apps.workspaces.images.references import Reference

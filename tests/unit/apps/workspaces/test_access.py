@@ -13,8 +13,10 @@ from flask import g, request
 from msgspec.structs import replace
 
 from accord import config
-from accord.apps.workspaces import access, protocol
-from accord.apps.workspaces.e2b import ports, sandbox_app
+from accord.apps.workspaces import protocol
+from accord.apps.workspaces.gateway import access
+from accord.apps.workspaces.gateway.e2b import ports, sandbox_app
+from accord.apps.workspaces.gateway.session import Session, split_lines
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.judicator import handler
 from accord.apps.workspaces.judicator.refusals import record_refusals
@@ -26,7 +28,6 @@ from accord.apps.workspaces.model import (
     Workspace,
     owner_key,
 )
-from accord.apps.workspaces.session import Session, split_lines
 from accord.config import gateway_sizing
 from accord.core.model.errors import Invalid, NotDone, TooLarge, Unauthenticated
 from accord.core.model.ids import UserName
@@ -247,7 +248,7 @@ def test_output_goes_on_in_small_chunks_while_a_users_other_streams_are_unread(s
 
 
 def test_a_list_of_processes_waits_for_the_users_budget(site, monkeypatch):
-    monkeypatch.setattr("accord.apps.workspaces.session.OUTAGE_TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr("accord.apps.workspaces.gateway.session.OUTAGE_TIMEOUT_SECONDS", 0.0)
     session = EndlessOutput(site)
     turn = session._try_transfer("lists", 16 * MIB)
     assert turn is not None
@@ -266,7 +267,7 @@ def test_a_list_of_processes_waits_for_the_users_budget(site, monkeypatch):
     ],
 )
 def test_a_request_that_a_workspace_can_delay_counts_as_a_stream(site, monkeypatch, method, path):
-    monkeypatch.setattr("accord.apps.workspaces.session.OUTAGE_TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr("accord.apps.workspaces.gateway.session.OUTAGE_TIMEOUT_SECONDS", 0.0)
     monkeypatch.setattr(gateway_sizing, "_MAX_STREAMS_PER_PROCESS", 0)
     body = {"name": "s"} if path.endswith("snapshots") else {}
     response = site.call(method, path, json=body, token=site.token(ANN, Role.SUBMITTER))

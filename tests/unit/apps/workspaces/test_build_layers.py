@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from accord.apps.workspaces import builds
+from accord.apps.workspaces.gateway import builds
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Setup, Snapshot, Workspace
 from accord.apps.workspaces.protocol import End

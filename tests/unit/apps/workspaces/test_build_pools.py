@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from accord.apps.workspaces.build_cache import BuildCache, derive_key
-from accord.apps.workspaces.builds import Build, Recipe
+from accord.apps.workspaces.gateway.build_cache import BuildCache, derive_key
+from accord.apps.workspaces.gateway.builds import Build, Recipe
+from accord.apps.workspaces.gateway.services import find_setup, list_snapshots
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Setup, Snapshot
-from accord.apps.workspaces.services import find_setup, list_snapshots
 from accord.core.model.limits import MIB
 from accord.core.model.user import LOCAL_USER
 from tests.support import pools

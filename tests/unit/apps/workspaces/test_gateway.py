@@ -2,9 +2,9 @@
 
 import pytest
 
-from accord.apps.workspaces.builds import Build, Recipe
+from accord.apps.workspaces.gateway.builds import Build, Recipe
+from accord.apps.workspaces.gateway.services import list_snapshots
 from accord.apps.workspaces.model import Snapshot
-from accord.apps.workspaces.services import list_snapshots
 from accord.core.model.errors import NotFound
 from accord.core.model.user import LOCAL_USER
 from accord.gateway.http.auth import current_services

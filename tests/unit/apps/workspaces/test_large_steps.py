@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from werkzeug.exceptions import TooManyRequests
 
-from accord.apps.workspaces import call_queue, services
-from accord.apps.workspaces.call_queue import QueuedChannel
+from accord.apps.workspaces.gateway import call_queue, services
+from accord.apps.workspaces.gateway.call_queue import QueuedChannel
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.judicator import handler
 from accord.apps.workspaces.model import Setup, Workspace, owner_key

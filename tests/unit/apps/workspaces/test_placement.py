@@ -6,10 +6,10 @@ from typing import Any
 import msgspec
 import pytest
 
+from accord.apps.workspaces.gateway.session import ContainerEnded, Session, WorkspaceLost
 from accord.apps.workspaces.interface import RelayCalls, WorkspaceCalls
 from accord.apps.workspaces.model import Setup, Workspace
 from accord.apps.workspaces.protocol import CallState, Reply, Start
-from accord.apps.workspaces.session import ContainerEnded, Session, WorkspaceLost
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.user import LOCAL_USER
 from accord.core.scheduling.executor import Isolation

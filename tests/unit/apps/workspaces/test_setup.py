@@ -2,7 +2,7 @@
 
 import pytest
 
-from accord.apps.workspaces.services import make_setup
+from accord.apps.workspaces.gateway.services import make_setup
 from accord.core.model.result import inline_content
 from accord.core.model.spec import Environment, Image
 

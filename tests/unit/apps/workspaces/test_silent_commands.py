@@ -7,7 +7,11 @@ from typing import Any
 import pytest
 
 from accord.apps.workspaces.executor.process import Process
-from accord.apps.workspaces.heartbeats import MIN_PING_INTERVAL_SECONDS, Heartbeats, OutageMeter
+from accord.apps.workspaces.gateway.heartbeats import (
+    MIN_PING_INTERVAL_SECONDS,
+    Heartbeats,
+    OutageMeter,
+)
 from accord.apps.workspaces.protocol import LONG_READ_WAIT_SECONDS, READ_WAIT_SECONDS, Start
 from accord.system.clock import call_in_thread
 from tests.support.clock import FakeClock

@@ -2,8 +2,8 @@
 
 import pytest
 
-from accord.apps.workspaces.build_cache import BuildCache
-from accord.apps.workspaces.e2b.common import UPLOAD_PATH, UPLOADS_NAME
+from accord.apps.workspaces.gateway.build_cache import BuildCache
+from accord.apps.workspaces.gateway.e2b.common import UPLOAD_PATH, UPLOADS_NAME
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.judicator import snapshots
 from accord.apps.workspaces.model import BUILD_CACHE_NAME, Setup, Snapshot

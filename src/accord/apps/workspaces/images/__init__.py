@@ -1,1 +1,1 @@
-"""The registry client that executors (``executor/pulls.py``) and gateways (``image_finder.py``) use."""
+"""The registry client that ``executor/pulls.py`` and ``gateway/image_finder.py`` use."""

@@ -13,8 +13,8 @@ from flask import Blueprint, Response, after_this_request, request
 from msgspec.structs import replace
 from werkzeug.exceptions import HTTPException
 
-from accord.apps.workspaces import access, builds, services
-from accord.apps.workspaces.e2b.common import (
+from accord.apps.workspaces.gateway import access, builds, services
+from accord.apps.workspaces.gateway.e2b.common import (
     ENVD_VERSION,
     UPLOAD_PATH,
     UPLOADS_NAME,
@@ -25,6 +25,7 @@ from accord.apps.workspaces.e2b.common import (
     parse_body,
     release_request,
 )
+from accord.apps.workspaces.gateway.session import Session
 from accord.apps.workspaces.images.references import UPLOAD_ADVICE
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import (
@@ -37,7 +38,6 @@ from accord.apps.workspaces.model import (
     Workspace,
 )
 from accord.apps.workspaces.protocol import Measure, NoRoom, Usage
-from accord.apps.workspaces.session import Session
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.core.model.errors import AccordError, Invalid, NotDone, NotFound, NotSupported
 from accord.core.model.limits import MIB

@@ -14,7 +14,8 @@ from msgspec.structs import asdict, replace
 from pydantic import Base64Bytes, BaseModel, ConfigDict, Field, IPvAnyAddress
 from werkzeug.exceptions import RequestEntityTooLarge
 
-from accord.apps.workspaces import access, services
+from accord.apps.workspaces.gateway import access, services
+from accord.apps.workspaces.gateway.session import Session, shell_argv
 from accord.apps.workspaces.model import (
     DEFAULT_TIMEOUT_SECONDS,
     MAX_PROCESSES,
@@ -35,7 +36,6 @@ from accord.apps.workspaces.protocol import (
     Read,
     SignalScope,
 )
-from accord.apps.workspaces.session import Session, shell_argv
 from accord.client.workspace_model import HOST_NAME_PATTERN, MAX_EXTRA_HOSTS
 from accord.client.workspaces import WAITED_HEADER
 from accord.core.model.errors import Invalid, NotFound

@@ -21,21 +21,21 @@ from werkzeug.exceptions import BadRequest, GatewayTimeout, HTTPException
 from werkzeug.sansio import multipart
 
 from accord.apps.workspaces import protocol
-from accord.apps.workspaces.e2b.common import (
+from accord.apps.workspaces.gateway.e2b.common import (
     Body,
     describe_error,
     format_time,
     parse_body,
     read_body,
 )
-from accord.apps.workspaces.protocol import End, FileEvent, FileInfo, Output, ProcessInfo
-from accord.apps.workspaces.session import (
+from accord.apps.workspaces.gateway.session import (
     Session,
     WorkspaceGone,
     decode_line,
     split_lines,
 )
-from accord.apps.workspaces.waiting_client import INFRASTRUCTURE_NOTE, NeverStarted
+from accord.apps.workspaces.gateway.waiting_client import INFRASTRUCTURE_NOTE, NeverStarted
+from accord.apps.workspaces.protocol import End, FileEvent, FileInfo, Output, ProcessInfo
 from accord.core.model.errors import AccordError, Invalid, NameTaken, NotDone, NotFound
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.buffers import REQUEST_MEMORY, Buffer

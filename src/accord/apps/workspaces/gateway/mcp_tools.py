@@ -7,9 +7,9 @@ from typing import Any
 
 import msgspec
 
-from accord.apps.workspaces import access, services
+from accord.apps.workspaces.gateway import access, services
+from accord.apps.workspaces.gateway.session import Session
 from accord.apps.workspaces.model import DeadlineChange, Expiry
-from accord.apps.workspaces.session import Session
 from accord.core.model.errors import Invalid
 from accord.gateway.api.abandoned import is_client_disconnected
 from accord.gateway.extension import McpTool

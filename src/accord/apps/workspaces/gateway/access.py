@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from accord.apps.workspaces.call_queue import QueuedChannel
+from accord.apps.workspaces.gateway.call_queue import QueuedChannel
 from accord.apps.workspaces.grants import Grant
 from accord.apps.workspaces.interface import GrantCalls
 from accord.apps.workspaces.settings import WorkspaceSettings

@@ -102,7 +102,7 @@ class HostParts(msgspec.Struct, frozen=True, kw_only=True):
     """Set when the executor begins to stop."""
 
 
-class Tenant:
+class HostedWorkspace:
     """A workspace that has been placed on this executor. It starts on the first call. Thread-safe."""
 
     directory: BoundedDirectory

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from accord.apps.workspaces import access, api, builds_api, mcp_tools, pages
-from accord.apps.workspaces.e2b import control, sandbox_app
+from accord.apps.workspaces.gateway import access, api, builds_api, mcp_tools, pages
+from accord.apps.workspaces.gateway.e2b import control, sandbox_app
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.gateway.extension import GatewayExtension, MenuItem
 from accord.gateway.http.auth import current_services

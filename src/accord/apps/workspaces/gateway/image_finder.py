@@ -13,12 +13,12 @@ from collections.abc import Callable, Iterator, Sequence
 import msgspec
 from msgspec.structs import replace
 
+from accord.apps.workspaces.gateway.session import OUTAGE_TIMEOUT_SECONDS, rebuild_error
 from accord.apps.workspaces.images.references import Reference, parse_reference
 from accord.apps.workspaces.images.registry import Repository
 from accord.apps.workspaces.interface import RelayCalls, WorkspaceCalls
 from accord.apps.workspaces.model import owner_key
 from accord.apps.workspaces.protocol import READ_WAIT_SECONDS, Call, CallState, Resolve
-from accord.apps.workspaces.session import OUTAGE_TIMEOUT_SECONDS, rebuild_error
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import UserName

@@ -12,7 +12,7 @@ from flask import Response
 from msgspec.structs import replace
 from pydantic import BaseModel, ConfigDict, Field
 
-from accord.apps.workspaces import access, builds, services
+from accord.apps.workspaces.gateway import access, builds, services
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Setup, Snapshot
 from accord.apps.workspaces.settings import WorkspaceSettings

@@ -15,10 +15,10 @@ from typing import Any
 import msgspec
 from flask import Blueprint, Response, g, request, stream_with_context
 
-from accord.apps.workspaces.e2b.common import Body, parse_body
-from accord.apps.workspaces.e2b.ipython_archive import build_ipython_archive
+from accord.apps.workspaces.gateway.e2b.common import Body, parse_body
+from accord.apps.workspaces.gateway.e2b.ipython_archive import build_ipython_archive
+from accord.apps.workspaces.gateway.session import Session, decode_line, split_lines
 from accord.apps.workspaces.protocol import MAX_CHUNK_BYTES, MAX_TEXT_CHARS, Cell, ProcessInfo
-from accord.apps.workspaces.session import Session, decode_line, split_lines
 from accord.core.model.errors import AccordError, Invalid, NotFound, NotSupported
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY

@@ -9,9 +9,9 @@ import msgspec
 from flask import Response, g, request
 from werkzeug.exceptions import HTTPException, TooManyRequests
 
+from accord.apps.workspaces.gateway.services import reserve_memory
+from accord.apps.workspaces.gateway.session import ContainerEnded
 from accord.apps.workspaces.protocol import NoRoom
-from accord.apps.workspaces.services import reserve_memory
-from accord.apps.workspaces.session import ContainerEnded
 from accord.core.model.errors import AccordError, Invalid, PullFailed
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.buffers import Buffer, OverBudget

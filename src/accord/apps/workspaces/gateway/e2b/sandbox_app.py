@@ -21,11 +21,11 @@ from flask import Flask, Request, Response, g, request
 from msgspec.structs import replace
 from werkzeug.exceptions import HTTPException, Unauthorized
 
-from accord.apps.workspaces import access
-from accord.apps.workspaces import services as workspaces
-from accord.apps.workspaces.call_queue import QueuedChannel
-from accord.apps.workspaces.e2b import code, envd, ports
-from accord.apps.workspaces.e2b.common import (
+from accord.apps.workspaces.gateway import access
+from accord.apps.workspaces.gateway import services as workspaces
+from accord.apps.workspaces.gateway.call_queue import QueuedChannel
+from accord.apps.workspaces.gateway.e2b import code, envd, ports
+from accord.apps.workspaces.gateway.e2b.common import (
     CODE_PORT,
     ENVD_PORT,
     UPLOAD_PATH,
@@ -35,12 +35,12 @@ from accord.apps.workspaces.e2b.common import (
     read_body,
     release_request,
 )
+from accord.apps.workspaces.gateway.session import Session
+from accord.apps.workspaces.gateway.waiting_client import WaitingClient
 from accord.apps.workspaces.grants import Grant, SignedAddress, is_same_secret
 from accord.apps.workspaces.interface import GrantCalls, WorkspaceCalls
 from accord.apps.workspaces.model import Setup
-from accord.apps.workspaces.session import Session
 from accord.apps.workspaces.settings import WorkspaceSettings
-from accord.apps.workspaces.waiting_client import WaitingClient
 from accord.core.model.errors import AccordError, NotDone, NotFound, Unauthenticated, Unavailable
 from accord.core.model.ids import UserName
 from accord.gateway.api.blobs import BlobUpload

@@ -7,12 +7,14 @@ import math
 from flask import Blueprint, redirect, render_template, request, url_for
 from werkzeug.wrappers import Response
 
-from accord.apps.workspaces import access, services
-from accord.apps.workspaces.api import WorkspacesQuery, live_workspace_out, workspace_out
-from accord.apps.workspaces.session import WorkspaceGone
+from accord.apps.workspaces.gateway import access, services
+from accord.apps.workspaces.gateway.api import WorkspacesQuery, live_workspace_out, workspace_out
+from accord.apps.workspaces.gateway.session import WorkspaceGone
 from accord.gateway.http.auth import current_caller
 
-blueprint = Blueprint("workspaces", __name__, url_prefix="/workspaces", template_folder="templates")
+blueprint = Blueprint(
+    "workspaces", __name__, url_prefix="/workspaces", template_folder="../templates"
+)
 _PAGE_SIZE = 100
 
 

@@ -10,9 +10,9 @@ import hashlib
 
 import msgspec
 
+from accord.apps.workspaces.gateway.services import find_snapshot
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import BUILD_CACHE_NAME, Setup, Snapshot
-from accord.apps.workspaces.services import find_snapshot
 from accord.core.model.errors import Invalid, NotFound, StorageFull
 from accord.core.model.ids import UserName
 from accord.gateway.http.auth import Services

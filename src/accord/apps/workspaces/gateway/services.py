@@ -17,9 +17,16 @@ from flask import request
 from msgspec.structs import replace
 from werkzeug.exceptions import GatewayTimeout, TooManyRequests
 
-from accord.apps.workspaces import access
-from accord.apps.workspaces.call_queue import QueuedChannel
-from accord.apps.workspaces.image_finder import ImageFinder
+from accord.apps.workspaces.gateway import access
+from accord.apps.workspaces.gateway.call_queue import QueuedChannel
+from accord.apps.workspaces.gateway.image_finder import ImageFinder
+from accord.apps.workspaces.gateway.session import (
+    Session,
+    WorkspaceGone,
+    check_variables,
+    shell_argv,
+)
+from accord.apps.workspaces.gateway.waiting_client import WaitingClient
 from accord.apps.workspaces.images.references import parse_reference
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import (
@@ -37,9 +44,7 @@ from accord.apps.workspaces.model import (
     owner_key,
 )
 from accord.apps.workspaces.protocol import Measure, Refresh, Usage
-from accord.apps.workspaces.session import Session, WorkspaceGone, check_variables, shell_argv
 from accord.apps.workspaces.settings import WorkspaceSettings
-from accord.apps.workspaces.waiting_client import WaitingClient
 from accord.core.model.errors import Invalid, NotDone, NotFound, NotSupported
 from accord.core.model.ids import UserName
 from accord.core.model.network import ALL_ADDRESSES, NetworkRules

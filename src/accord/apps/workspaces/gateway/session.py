@@ -19,8 +19,13 @@ import msgspec
 from msgspec.structs import replace
 
 from accord.apps.workspaces import protocol
-from accord.apps.workspaces.call_queue import QueuedChannel
-from accord.apps.workspaces.heartbeats import MIN_PING_INTERVAL_SECONDS, Heartbeats, OutageMeter
+from accord.apps.workspaces.gateway.call_queue import QueuedChannel
+from accord.apps.workspaces.gateway.heartbeats import (
+    MIN_PING_INTERVAL_SECONDS,
+    Heartbeats,
+    OutageMeter,
+)
+from accord.apps.workspaces.gateway.waiting_client import WaitingClient, describe_failed_start
 from accord.apps.workspaces.interface import SERVICE, RelayCalls, WorkspaceCalls
 from accord.apps.workspaces.model import DeadlineChange, Workspace
 from accord.apps.workspaces.protocol import (
@@ -40,7 +45,6 @@ from accord.apps.workspaces.protocol import (
     Reply,
     Start,
 )
-from accord.apps.workspaces.waiting_client import WaitingClient, describe_failed_start
 from accord.core.model.backoff import Backoff
 from accord.core.model.errors import (
     AccordError,

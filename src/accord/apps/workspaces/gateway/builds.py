@@ -20,21 +20,21 @@ from weakref import WeakValueDictionary
 import msgspec
 from msgspec.structs import replace
 
-from accord.apps.workspaces import access
-from accord.apps.workspaces.build_cache import CACHE_TTL_SECONDS, BuildCache, derive_key
-from accord.apps.workspaces.image_finder import ImageFinder
-from accord.apps.workspaces.images.references import parse_reference
-from accord.apps.workspaces.interface import WorkspaceCalls
-from accord.apps.workspaces.model import DeadlineChange, Setup, Snapshot
-from accord.apps.workspaces.protocol import End, NoRoom
-from accord.apps.workspaces.services import (
+from accord.apps.workspaces.gateway import access
+from accord.apps.workspaces.gateway.build_cache import CACHE_TTL_SECONDS, BuildCache, derive_key
+from accord.apps.workspaces.gateway.image_finder import ImageFinder
+from accord.apps.workspaces.gateway.services import (
     create_workspace,
     find_setup_or_image,
     find_snapshot,
     list_snapshots,
     make_setup,
 )
-from accord.apps.workspaces.session import Session, shell_argv
+from accord.apps.workspaces.gateway.session import Session, shell_argv
+from accord.apps.workspaces.images.references import parse_reference
+from accord.apps.workspaces.interface import WorkspaceCalls
+from accord.apps.workspaces.model import DeadlineChange, Setup, Snapshot
+from accord.apps.workspaces.protocol import End, NoRoom
 from accord.core.model.errors import AccordError, Invalid, NotFound
 from accord.core.model.images import MAX_LAYERS
 from accord.core.model.result import Content

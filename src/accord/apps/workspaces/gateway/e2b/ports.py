@@ -12,9 +12,9 @@ from flask import Response, g, request, stream_with_context
 from werkzeug.datastructures import Authorization
 from werkzeug.exceptions import BadGateway
 
-from accord.apps.workspaces.e2b.common import error_response
+from accord.apps.workspaces.gateway.e2b.common import error_response
+from accord.apps.workspaces.gateway.session import Session
 from accord.apps.workspaces.grants import Grant
-from accord.apps.workspaces.session import Session
 from accord.core.model.errors import Invalid, TooLarge
 from accord.core.model.user import hash_token
 from accord.gateway.http.auth import TOKEN_COOKIE

@@ -1,0 +1,1 @@
+"""Serves workspaces over HTTP, and passes each call to its executor. Start reading at ``services``."""
