@@ -118,7 +118,7 @@ def test_run_and_map_name_their_work_if_they_give_up_and_else_outwait_the_outage
     (tmp_path / "slow.sh").write_text("echo begun; sleep 600")
     (tmp_path / "site").mkdir()
     (tmp_path / "site" / "sitecustomize.py").write_text(
-        "import accord.client.transport as t; t.RETRY_DELAYS_SECONDS = (0.1,)"
+        "import accord.client.http.transport as t; t.RETRY_DELAYS_SECONDS = (0.1,)"
     )
 
     def start(command: str, seconds: str, *argv: str) -> Any:

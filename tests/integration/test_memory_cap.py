@@ -5,7 +5,7 @@ import sys
 
 READ_ENDLESS_LINE = """
 import resource
-from accord.client.text import BadText, read_lines
+from accord.client.files.text import BadText, read_lines
 
 class Endless:
     def read1(self, size):

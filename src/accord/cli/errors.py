@@ -94,7 +94,7 @@ def report_error(error: Exception) -> int:
         Unreachable,
         Unschedulable,
     )
-    from accord.client.text import BadText
+    from accord.client.files.text import BadText
     from accord.core.model.errors import AccordError
 
     if isinstance(error, Unauthenticated):

@@ -12,8 +12,8 @@ from typer import Argument, BadParameter, Option
 
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.client.credentials import read_saved_url
-from accord.client.nesting import parse_nested
-from accord.client.text import read_text
+from accord.client.files.nesting import parse_nested
+from accord.client.files.text import read_text
 from accord.core.model import units
 from accord.core.model.limits import MIN_LIMITS
 

@@ -9,7 +9,7 @@ import msgspec
 
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import parse_duration, parse_size
-from accord.client.nesting import TooDeep, parse_nested
+from accord.client.files.nesting import TooDeep, parse_nested
 
 _OBJECT_FIELDS = ("limits", "env", "requires", "redundancy", "retry", "expected", "interactor")
 SETTABLE_FIELDS = (

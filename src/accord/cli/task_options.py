@@ -33,9 +33,9 @@ from accord.cli.options import (
 )
 from accord.cli.task_fields import SETTABLE_FIELDS, merge_fields, parse_assignment
 from accord.client import load_cases
-from accord.client.nesting import parse_nested
-from accord.client.programs import load_checker
-from accord.client.text import read_text
+from accord.client.files.nesting import parse_nested
+from accord.client.files.programs import load_checker
+from accord.client.files.text import read_text
 from accord.config import field_docs
 from accord.core.model.limits import Limits
 from accord.core.model.serialization import constraints_of

@@ -13,7 +13,6 @@ All API and connection errors are subclasses of ``AccordClientError``.
 from typing import TYPE_CHECKING
 
 from accord.client.api import Client
-from accord.client.case_directories import load_cases
 from accord.client.errors import (
     AccordClientError,
     Conflict,
@@ -28,6 +27,8 @@ from accord.client.errors import (
     Unreachable,
     Unschedulable,
 )
+from accord.client.files.case_directories import load_cases
+from accord.client.http.transport import new_idempotency_key
 from accord.client.local_server import DEFAULT_URL
 from accord.client.model import (
     Assignment,
@@ -50,7 +51,6 @@ from accord.client.model import (
 from accord.client.options import Limits, Redundancy, Requirements, TaskOptions
 from accord.client.responses import BatchResult
 from accord.client.specs import spec
-from accord.client.transport import new_idempotency_key
 
 if TYPE_CHECKING:
     from accord.client.async_client import AsyncClient

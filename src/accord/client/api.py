@@ -14,8 +14,16 @@ from accord.client.batches import encode_changes
 from accord.client.courses import CourseMethods
 from accord.client.credentials import read_saved_tokens, read_saved_url
 from accord.client.errors import AccordClientError, hide_password
-from accord.client.events import parse_events
-from accord.client.json_values import encode_text, to_builtin, to_json_value
+from accord.client.http.events import parse_events
+from accord.client.http.json_values import encode_text, to_builtin, to_json_value
+from accord.client.http.transport import (
+    Transport,
+    check_schedulable,
+    new_idempotency_key,
+    paginate,
+    wait_until_done,
+)
+from accord.client.http.uploads import offload_strings, pack_source, shrink_to_fit, upload_all
 from accord.client.local_server import find_local_server, list_registered_servers
 from accord.client.model import Case, Event, Executor, Judicator, StoreMember, Task
 from accord.client.options import (
@@ -42,14 +50,6 @@ from accord.client.responses import (
     Storage,
 )
 from accord.client.specs import spec
-from accord.client.transport import (
-    Transport,
-    check_schedulable,
-    new_idempotency_key,
-    paginate,
-    wait_until_done,
-)
-from accord.client.uploads import offload_strings, pack_source, shrink_to_fit, upload_all
 
 _MAX_EXACT_COUNT = 10_000
 _ENVIRONMENTS_PATH = "/api/v1/environments"

@@ -23,8 +23,8 @@ from greenlet import getcurrent, greenlet  # type: ignore[import-untyped]  # it 
 from urllib3.connection import HTTPConnection, HTTPSConnection
 
 from accord.client.api import Client
-from accord.client.connections import MAX_CONNECTIONS, GatewayPool
-from accord.client.transport import Transport
+from accord.client.http.connections import MAX_CONNECTIONS, GatewayPool
+from accord.client.http.transport import Transport
 
 CONTENDED_LONG_POLL_SECONDS = 0.5
 """Long polls are this short while calls outnumber connections, so that every call gets a turn."""

@@ -8,12 +8,9 @@ from typing import TYPE_CHECKING, Any, Unpack
 from urllib.parse import quote
 
 from accord.client.errors import AccordClientError, Invalid
-from accord.client.events import parse_frames
-from accord.client.json_values import encode_text, to_builtin, to_json_value
-from accord.client.model import Batch
-from accord.client.options import BatchFilters, BatchOptions, JsonObject, TaskChanges, UploadRef
-from accord.client.responses import BatchResult
-from accord.client.transport import (
+from accord.client.http.events import parse_frames
+from accord.client.http.json_values import encode_text, to_builtin, to_json_value
+from accord.client.http.transport import (
     MAX_REQUEST_BYTES,
     Transport,
     check_schedulable,
@@ -21,7 +18,10 @@ from accord.client.transport import (
     paginate,
     wait_until_done,
 )
-from accord.client.uploads import shrink_to_fit
+from accord.client.http.uploads import shrink_to_fit
+from accord.client.model import Batch
+from accord.client.options import BatchFilters, BatchOptions, JsonObject, TaskChanges, UploadRef
+from accord.client.responses import BatchResult
 
 if TYPE_CHECKING:
     import pandas as pd

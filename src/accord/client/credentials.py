@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 from accord.client.errors import AccordClientError
-from accord.client.nesting import parse_nested
+from accord.client.files.nesting import parse_nested
 
 
 def state_directory() -> Path:

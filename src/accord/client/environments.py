@@ -221,7 +221,7 @@ def install_packages(
     Raises AccordClientError if that fails, or takes more than ``timeout`` seconds.
     """
     # urllib3 is slow to import, and a worker that imports this module may not have it.
-    from accord.client.proxies import check_proxy_variables
+    from accord.client.http.proxies import check_proxy_variables
 
     check_proxy_variables()
 

@@ -124,7 +124,7 @@ def _layout_directory(reference: str, architecture: str) -> Path:
 
 def _pull(reference: str, architecture: str, layout: Path) -> None:
     """Copy the image to an OCI layout. skopeo verifies the digests, and skips layers that are there."""
-    from accord.client.proxies import check_proxy_variables  # urllib3 is slow to import
+    from accord.client.http.proxies import check_proxy_variables  # urllib3 is slow to import
 
     check_proxy_variables()
 

@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 
 from accord.client.credentials import state_directory
 from accord.client.errors import AccordClientError, Unreachable
-from accord.client.transport import Transport
+from accord.client.http.transport import Transport
 
 DEFAULT_URL = "http://127.0.0.1:7000"
 _PROBE_TIMEOUT_SECONDS = 3.0

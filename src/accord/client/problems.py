@@ -7,13 +7,13 @@ from typing import Any
 from urllib.parse import quote
 
 from accord.client.batches import STORE_TIMEOUT_SECONDS, BatchMethods, TaskLine
-from accord.client.json_values import to_json_value
+from accord.client.http.json_values import to_json_value
+from accord.client.http.transport import new_idempotency_key, paginate
+from accord.client.http.uploads import shrink_to_fit
 from accord.client.model import Batch, Problem, Score, Task
 from accord.client.options import Content, JsonObject, Source
 from accord.client.responses import AutograderReport
 from accord.client.specs import spec
-from accord.client.transport import new_idempotency_key, paginate
-from accord.client.uploads import shrink_to_fit
 
 _PROBLEMS_PATH = "/api/v1/problems"
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Unpack
 
-from accord.client.json_values import encode_base64, to_builtin, to_json_value
+from accord.client.http.json_values import encode_base64, to_builtin, to_json_value
 from accord.client.options import Source, TaskOptions
 
 _OMITTED_IF_EMPTY = ("args", "env", "limits", "name", "labels", "priority", "outputs", "redundancy")

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 
 from accord.client.api import Client
 from accord.client.errors import AccordClientError
+from accord.client.http.transport import Transport
 from accord.client.model import UNFINISHED_STATUSES, Batch, Event, Task
-from accord.client.transport import Transport
 
 _EXPLAIN_AFTER_SECONDS = 10.0
 _EXPLAIN_FETCH_AFTER_SECONDS = 3.0

@@ -12,8 +12,8 @@ from typing import Any, get_args, get_origin
 
 import msgspec
 
-from accord.client.nesting import TooDeep, parse_nested
-from accord.client.text import BadText, read_text
+from accord.client.files.nesting import TooDeep, parse_nested
+from accord.client.files.text import BadText, read_text
 from accord.config.checks import check_settings, config_error
 from accord.config.settings import DEFAULT_POLICY, Settings, app_tables, settings_schema
 from accord.core.model import units

@@ -15,7 +15,7 @@ import msgspec
 
 from accord.client import new_idempotency_key
 from accord.client.api import resolve_server
-from accord.client.json_values import to_builtin
+from accord.client.http.json_values import to_builtin
 from accord.core.model.limits import MIN_LIMITS, format_limit
 from accord.core.model.spec import MAX_CASES
 from accord.grader.formats.fields import USUAL_NAMES, check_roles

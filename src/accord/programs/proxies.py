@@ -7,7 +7,7 @@ from accord.core.model.errors import Unavailable
 
 def require_valid_proxies() -> None:
     """Raise Unavailable if a proxy variable is malformed."""
-    from accord.client import proxies  # slow to import, and most starts install nothing
+    from accord.client.http import proxies  # slow to import, and most starts install nothing
 
     try:
         proxies.check_proxy_variables()

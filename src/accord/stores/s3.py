@@ -89,7 +89,7 @@ class BucketLocation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _find_proxy_error() -> Exception | None:
-    from accord.client.proxies import InvalidProxy, read_http_proxy  # slow to import
+    from accord.client.http.proxies import InvalidProxy, read_http_proxy  # slow to import
 
     try:
         for scheme in ("http", "https"):

@@ -22,15 +22,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from accord.client import (
-    AccordClientError,
-    AsyncClient,
-    Client,
-    TooLarge,
-    Unreachable,
-    connections,
-    transport,
-)
+from accord.client import AccordClientError, AsyncClient, Client, TooLarge, Unreachable
+from accord.client.http import connections, transport
 from accord.gateway.proxy import connections as proxy_connections
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"

@@ -9,7 +9,7 @@ from wsgiref.simple_server import make_server
 import pytest
 
 from accord.client import AccordClientError, NotFound, Unavailable, new_idempotency_key
-from accord.client.transport import Transport
+from accord.client.http.transport import Transport
 from tests.support.command_line import run_accord
 
 OK = "200 OK", "application/json", "{}"

@@ -32,7 +32,7 @@ from accord.cli.user.map import (
     task_builder,
 )
 from accord.client import Batch
-from accord.client.text import BadText
+from accord.client.files.text import BadText
 from accord.core.model.errors import Invalid
 from accord.core.model.parameter_syntax import parse_parameters
 from accord.core.model.parameters import RangeAxis

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from accord.client import Client
-from accord.client.transport import Transport
+from accord.client.http.transport import Transport
 
 
 def test_a_count_that_ran_out_of_time_is_completed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,8 +12,8 @@ from werkzeug.exceptions import BadRequest
 from accord.apps.problems.authoring.packages.settings import load_yaml
 from accord.cli.errors import CliError
 from accord.cli.user.batch_params import read_json_object
-from accord.client.nesting import MAX_DEPTH, TooDeep, parse_nested
-from accord.client.text import MAX_TEXT_SIZE, read_text
+from accord.client.files.nesting import MAX_DEPTH, TooDeep, parse_nested
+from accord.client.files.text import MAX_TEXT_SIZE, read_text
 from accord.config import loading
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import parse_definition

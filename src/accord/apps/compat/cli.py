@@ -13,7 +13,7 @@ from typing import Any
 from accord.cli.connection import connect
 from accord.cli.options import Token, Url
 from accord.client import AccordClientError, AsyncClient, Unauthenticated
-from accord.client.nesting import parse_nested
+from accord.client.files.nesting import parse_nested
 
 _RETRIED_TOOLS = ("run_code", "judge", "wait", "read_file", "explain")
 """The tools whose calls are safe to send twice. A workspace's command, for example, would run twice."""

@@ -18,7 +18,7 @@ from accord.cli.user import in_process
 from accord.client import Client, NotFound
 from accord.client.api import resolve_server
 from accord.client.errors import AccordClientError
-from accord.client.transport import Transport
+from accord.client.http.transport import Transport
 from accord.config import Settings
 from accord.core.model.errors import AccordError
 from accord.core.model.languages import PRESETS

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from accord.apps.docker.lease import LEASE_SECONDS
 from accord.client import AccordClientError, Forbidden, Invalid, NotFound
-from accord.client.transport import new_idempotency_key
+from accord.client.http.transport import new_idempotency_key
 from accord.client.workspace_model import NoRoom
 from accord.client.workspaces import WorkspaceClient, WorkspaceOptions
 from accord.core.model.backoff import exponential_delay

@@ -30,7 +30,7 @@ from accord.apps.docker.server import Server
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.output import escape_unprintable
 from accord.client import Client
-from accord.client.transport import new_idempotency_key
+from accord.client.http.transport import new_idempotency_key
 from accord.client.workspaces import WorkspaceClient
 from accord.system.clock import SystemClock
 

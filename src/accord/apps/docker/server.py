@@ -22,7 +22,7 @@ from urllib.parse import parse_qsl, unquote
 from accord.apps.docker.config import LISTEN_BACKLOG
 from accord.apps.docker.errors import BadRequest, DaemonError, describe_own_failure
 from accord.apps.docker.workspace import MAX_INPUT_BYTES
-from accord.client.nesting import parse_nested
+from accord.client.files.nesting import parse_nested
 from accord.core.model.backoff import exponential_delay
 from accord.ports.clock import Clock
 

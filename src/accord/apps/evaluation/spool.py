@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-from accord.client.nesting import MAX_DEPTH
+from accord.client.files.nesting import MAX_DEPTH
 from accord.grader.errors import DataError
 
 _MAX_MEMORY_BYTES = 4 << 20

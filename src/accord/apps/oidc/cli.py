@@ -19,7 +19,7 @@ from accord.cli.options import Url
 from accord.cli.output import escape_unprintable
 from accord.client import AccordClientError, Client, NotFound, Unauthenticated
 from accord.client.credentials import read_saved_tokens, saved_tokens_path
-from accord.client.transport import Transport
+from accord.client.http.transport import Transport
 from accord.core.model.user import hash_token
 from accord.system.clock import SystemIds, call_in_thread
 from accord.system.disk import open_replacement

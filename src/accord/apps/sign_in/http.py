@@ -11,7 +11,7 @@ from requests.utils import select_proxy
 
 from accord import __version__
 from accord.apps.sign_in.settings import is_secure_url
-from accord.client.proxies import InvalidProxy, parse_proxy
+from accord.client.http.proxies import InvalidProxy, parse_proxy
 from accord.core.model.errors import Unavailable
 
 SIGN_IN_TIMEOUT_SECONDS = 4.0

@@ -54,10 +54,10 @@ from accord.client import (
 )
 from accord.client.batches import flatten_result
 from accord.client.errors import hide_password
+from accord.client.files.tables import read_table
+from accord.client.files.text import read_lines, read_text
 from accord.client.function_calls import FUNCTIONS_LABEL, fetch_call_summaries
 from accord.client.options import BatchFilters
-from accord.client.tables import read_table
-from accord.client.text import read_lines, read_text
 from accord.core.model.parameter_syntax import parse_parameters
 from accord.core.model.parameters import are_parameter_names
 from accord.core.model.reruns import describe_reruns_with_link

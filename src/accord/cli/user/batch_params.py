@@ -15,10 +15,10 @@ from accord.cli.task_fields import merge_fields
 from accord.cli.task_options import TaskFields, TaskOptions
 from accord.cli.user.run import detect_language, program_fields, read_file_or_stdin, with_files
 from accord.client import spec
-from accord.client.json_values import to_json_value
-from accord.client.nesting import parse_nested
+from accord.client.files.nesting import parse_nested
+from accord.client.files.text import read_text
+from accord.client.http.json_values import to_json_value
 from accord.client.specs import path_in_sandbox
-from accord.client.text import read_text
 from accord.core.model.parameters import placeholder_names
 
 _BATCH_FIELDS = frozenset({"after", "on_finish"})

@@ -22,8 +22,8 @@ from accord.cli.options import Json, Token, Url
 from accord.cli.output import escape_unprintable, print_json, print_table
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.client import Client, NotFound
+from accord.client.files.text import read_text
 from accord.client.local_server import list_registered_servers
-from accord.client.text import read_text
 from accord.core.model.errors import Invalid
 from accord.core.model.installations import check_same_commands, describe_installation
 from accord.core.model.languages import (

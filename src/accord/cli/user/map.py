@@ -42,9 +42,9 @@ from accord.cli.user.download import (
 from accord.cli.user.run import describe_outcome, main_file_of, path_conflict_error, wait_for_input
 from accord.client import AccordClientError, Batch, Client, Task, new_idempotency_key
 from accord.client.batch_watcher import BatchWatcher
-from accord.client.json_values import to_json_value
+from accord.client.files.text import BadText, TextDecoder
+from accord.client.http.json_values import to_json_value
 from accord.client.model import STEP_FAILURE_STATUSES, UNFINISHED_STATUSES
-from accord.client.text import BadText, TextDecoder
 from accord.core.lifecycle.admission import normalize_path
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, strip_top_directory

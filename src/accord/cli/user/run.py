@@ -53,7 +53,7 @@ from accord.client import (
     Unreachable,
     Unschedulable,
 )
-from accord.client.links import check_link
+from accord.client.files.links import check_link
 from accord.client.specs import path_in_sandbox
 from accord.core.lifecycle.admission import normalize_path
 from accord.core.model.errors import Invalid

@@ -19,7 +19,7 @@ from cachetools import TTLCache
 from flask import Request, current_app, g, has_request_context, request
 from werkzeug.exceptions import TooManyRequests
 
-from accord.client.transport import COURSES_HEADER
+from accord.client.http.transport import COURSES_HEADER
 from accord.config import GatewaySettings, Settings
 from accord.core.grading.redaction import has_hidden_cases, is_problem_author, redact_hidden_cases
 from accord.core.lifecycle.batch import Batch, BatchView

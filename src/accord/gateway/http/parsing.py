@@ -30,7 +30,7 @@ from werkzeug.formparser import FormDataParser, MultiPartParser
 from werkzeug.http import parse_accept_header
 from werkzeug.wsgi import ClosingIterator, LimitedStream, get_content_length
 
-from accord.client.nesting import parse_nested
+from accord.client.files.nesting import parse_nested
 from accord.core.model.errors import Invalid
 from accord.core.model.units import format_size
 from accord.gateway.http.fairness import run_in_thread, yield_to_others

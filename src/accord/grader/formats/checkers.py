@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from accord.client.programs import load_checker
+from accord.client.files.programs import load_checker
 from accord.grader import python_source
 from accord.grader.errors import DataError
 from accord.grader.formats.encodings import MAX_PARSED_CHARS, convert

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
 from accord.client.extras import format_install_command
-from accord.client.nesting import parse_nested
-from accord.client.text import BadText, read_lines, read_text
+from accord.client.files.nesting import parse_nested
+from accord.client.files.text import BadText, read_lines, read_text
 from accord.grader.errors import DataError, locate_errors
 from accord.grader.formats.encodings import convert, load_json
 from accord.grader.formats.fields import Document, Row

@@ -10,7 +10,7 @@ from typing import IO, Any
 
 import msgspec
 
-from accord.client.json_values import encode_text
+from accord.client.http.json_values import encode_text
 from accord.core.lifecycle.admission import check_paths, normalize_path
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import HELPER_DIR, PRESETS

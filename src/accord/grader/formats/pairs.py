@@ -15,7 +15,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import replace
 
-from accord.client.nesting import MAX_DEPTH
+from accord.client.files.nesting import MAX_DEPTH
 from accord.core.model.limits import MIB
 from accord.grader.errors import DataError
 from accord.grader.formats import comparisons, limits

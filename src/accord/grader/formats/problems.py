@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from accord.client.nesting import MAX_DEPTH
+from accord.client.files.nesting import MAX_DEPTH
 from accord.grader import python_source
 from accord.grader.errors import DataError
 from accord.grader.formats import contests

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from accord.client.programs import SUFFIXES_BY_LANGUAGE
+from accord.client.files.programs import SUFFIXES_BY_LANGUAGE
 from accord.core.model.limits import MIB
 from accord.grader import python_source
 from accord.grader.replies.demonstrations import is_demonstration

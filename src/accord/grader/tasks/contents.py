@@ -12,8 +12,8 @@ from typing import IO, Any
 
 import msgspec
 
-from accord.client.json_values import encode_base64, encode_text
-from accord.client.transport import MAX_REQUEST_BYTES
+from accord.client.http.json_values import encode_base64, encode_text
+from accord.client.http.transport import MAX_REQUEST_BYTES
 from accord.core.grading.case_pack import MAX_UPLOADED_HEADER_BYTES, TestSet, encode_pack
 from accord.core.model import result
 from accord.core.model.spec import MAX_CASES, Case

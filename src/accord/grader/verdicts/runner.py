@@ -15,8 +15,8 @@ import msgspec
 
 from accord.client import AccordClientError, Batch, Client, Task, Unavailable, Unreachable
 from accord.client.errors import hide_password
+from accord.client.http.transport import Transport, check_schedulable
 from accord.client.model import UNFINISHED_STATUSES
-from accord.client.transport import Transport, check_schedulable
 from accord.client.waiting import ExplainingClient
 from accord.core.model.backoff import exponential_delay
 from accord.core.model.health import USER_PROBLEM_CODES

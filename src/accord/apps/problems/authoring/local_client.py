@@ -18,12 +18,12 @@ from urllib3 import BaseHTTPResponse, HTTPResponse
 from werkzeug.test import EnvironBuilder, run_wsgi_app
 
 from accord.client import Client
-from accord.client.transport import Transport
+from accord.client.http.transport import Transport
 from accord.gateway.http.auth import request_secret
 from accord.gateway.http.fairness import yield_to_others
 
 if TYPE_CHECKING:
-    from accord.client.connections import Body, GatewayPool
+    from accord.client.http.connections import Body, GatewayPool
 
 _MAX_IN_MEMORY_BYTES = 4 << 20
 

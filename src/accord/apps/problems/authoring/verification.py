@@ -28,7 +28,7 @@ from accord.apps.problems.authoring.trials import (
 )
 from accord.cli.user.run import describe_outcome
 from accord.client import Client, Forbidden, Invalid, NotFound, Problem, Task
-from accord.client.programs import find_main_file, list_files
+from accord.client.files.programs import find_main_file, list_files
 from accord.core.model.languages import (
     PRESETS,
     install_hint,

@@ -12,8 +12,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from accord.apps.problems.model.course import MAX_MEMBERS, check_table_size
-from accord.client.tables import Row, read_table
-from accord.client.text import BadText, decode_text
+from accord.client.files.tables import Row, read_table
+from accord.client.files.text import BadText, decode_text
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import UserName, validate_name
 

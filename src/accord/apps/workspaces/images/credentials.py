@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from accord.apps.workspaces.images.references import normalize_registry
-from accord.client.text import BadText, read_text
+from accord.client.files.text import BadText, read_text
 from accord.core.model.errors import PullFailed
 
 _URL_AFFIX_PATTERN = re.compile(r"^https?://|/(?:v[12]/?)?$")

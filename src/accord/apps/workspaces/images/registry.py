@@ -35,7 +35,7 @@ from accord.apps.workspaces.images.references import (
     parse_registries,
     refuse_registry,
 )
-from accord.client.proxies import InvalidProxy, find_proxy, make_basic_auth
+from accord.client.http.proxies import InvalidProxy, find_proxy, make_basic_auth
 from accord.config import is_loopback
 from accord.core.model.backoff import exponential_delay
 from accord.core.model.errors import NotFound, PullFailed

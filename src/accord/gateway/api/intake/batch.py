@@ -20,8 +20,8 @@ from typing import IO, Annotated, Any, cast
 
 import msgspec
 
-from accord.client.tables import Row, Table, read_table
-from accord.client.text import BadText, read_lines
+from accord.client.files.tables import Row, Table, read_table
+from accord.client.files.text import BadText, read_lines
 from accord.config import Settings
 from accord.core.grading.case_pack import unpack_inline_cases
 from accord.core.lifecycle.admission import MAX_CUSHION, check_batch, check_task

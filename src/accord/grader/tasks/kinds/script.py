@@ -6,7 +6,7 @@ import ast
 from collections.abc import Sequence
 from typing import ClassVar
 
-from accord.client.json_values import encode_text
+from accord.client.http.json_values import encode_text
 from accord.core.grading.function_tests import HELPERS_PATH
 from accord.core.grading.syntax_trees import list_read_names
 from accord.core.model.result import TestIsolation

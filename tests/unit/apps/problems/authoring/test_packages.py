@@ -13,7 +13,7 @@ from accord.apps.problems.authoring.packages.package import read_package
 from accord.cli.errors import CliError
 from accord.cli.user.run import program_fields
 from accord.client import load_cases
-from accord.client.programs import SUFFIXES_BY_LANGUAGE
+from accord.client.files.programs import SUFFIXES_BY_LANGUAGE
 from accord.core.grading.checks import CheckResult
 from accord.core.grading.groups import Scorer, full_scores
 from accord.core.grading.groups import TestGroup as Group

@@ -20,8 +20,8 @@ from accord.apps.problems.authoring.packages.model import (
 )
 from accord.apps.problems.authoring.packages.programs import accord_language
 from accord.apps.problems.authoring.packages.settings import PackageSettings
-from accord.client.case_directories import list_directory
-from accord.client.programs import list_files
+from accord.client.files.case_directories import list_directory
+from accord.client.files.programs import list_files
 
 _FAILURES = ("WA", "TLE", "RTE")
 _DEFAULT_RULES: Mapping[str, Mapping[str, Any]] = {

@@ -14,8 +14,8 @@ from typing import Any
 from accord.apps.problems.authoring.packages.input_validators import Input
 from accord.apps.problems.authoring.packages.model import ExampleOutput, Interval
 from accord.apps.problems.authoring.packages.settings import PackageSettings
-from accord.client.case_directories import find_cases, list_directory, name_beside
-from accord.client.programs import list_files
+from accord.client.files.case_directories import find_cases, list_directory, name_beside
+from accord.client.files.programs import list_files
 
 ROOT_GROUP = "data"
 _CONFIG_FILES = ("test_group.yaml", "testdata.yaml")

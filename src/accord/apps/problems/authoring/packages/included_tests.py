@@ -16,7 +16,7 @@ from typing import Any
 
 from accord.apps.problems.authoring.packages.model import ProblemPackage
 from accord.apps.problems.authoring.packages.unit_tests import find_modules
-from accord.client.programs import has_unit_tests, is_source_file
+from accord.client.files.programs import has_unit_tests, is_source_file
 
 _RUNNER_FILE = "accord_run_driver.py"
 _PYTEST_PATTERN = re.compile(rb"\bpytest\b")

@@ -10,8 +10,8 @@ from typing import Any
 from accord.apps.problems.authoring.packages.expectations import special_language
 from accord.apps.problems.authoring.packages.model import InputValidator
 from accord.apps.problems.authoring.packages.settings import PackageSettings
-from accord.client.case_directories import list_directory
-from accord.client.programs import list_files, load_program
+from accord.client.files.case_directories import list_directory
+from accord.client.files.programs import list_files, load_program
 
 _DIRECTORY_NAMES = ("input_validators", "input_format_validators")
 _HEADER_SUFFIXES = (".h", ".hpp")

@@ -26,8 +26,8 @@ from accord.apps.problems.authoring.packages.programs import (
 )
 from accord.apps.problems.authoring.packages.settings import PackageSettings, suggest
 from accord.apps.problems.authoring.packages.statements import read_statement
-from accord.client.programs import load_checker, load_program
-from accord.client.text import read_text
+from accord.client.files.programs import load_checker, load_program
+from accord.client.files.text import read_text
 
 _LEGACY_VERSIONS = ("legacy", "legacy-icpc")
 _DRAFT_VERSIONS = ("2023-07", "2023-07-draft", "2025-09-draft", "draft")

@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 from accord.apps.problems.authoring.packages.model import ProblemPackage
-from accord.client.links import check_package_links, find_repository
+from accord.client.files.links import check_package_links, find_repository
 
 _UNSUPPORTED_FORMATS = {
     "task.yaml": "CMS",

@@ -15,8 +15,13 @@ from accord.apps.problems.authoring.packages.model import ExampleOutput, Problem
 from accord.apps.problems.authoring.packages.programs import find_program, load_included_code
 from accord.apps.problems.authoring.packages.settings import PackageSettings, load_yaml
 from accord.apps.problems.authoring.packages.statements import read_statement
-from accord.client.case_directories import find_cases, list_directory, name_beside, natural_sort_key
-from accord.client.programs import list_files, load_checker
+from accord.client.files.case_directories import (
+    find_cases,
+    list_directory,
+    name_beside,
+    natural_sort_key,
+)
+from accord.client.files.programs import list_files, load_checker
 
 _TEST_DIRECTORIES = ("data", "tests")
 """The directories that may hold the test cases. If none of these exists, the test cases are in the

@@ -18,8 +18,8 @@ from accord.apps.problems.authoring.packages.model import (
 from accord.apps.problems.authoring.packages.programs import describe_included_code
 from accord.apps.problems.authoring.packages.settings import PackageSettings
 from accord.apps.problems.authoring.packages.statements import read_statement
-from accord.client.links import is_hidden
-from accord.client.programs import load_program
+from accord.client.files.links import is_hidden
+from accord.client.files.programs import load_program
 
 _RULES_BY_TAG: Mapping[str, Mapping[str, Any]] = {
     "main": {"permitted": ("AC",), "time_bound": "lower"},

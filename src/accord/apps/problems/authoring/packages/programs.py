@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from accord.apps.problems.authoring.packages.model import ExampleSubmission
-from accord.client.case_directories import list_directory
-from accord.client.programs import (
+from accord.client.files.case_directories import list_directory
+from accord.client.files.programs import (
     CHECKER_LANGUAGE_BY_SUFFIX,
     SUFFIXES_BY_LANGUAGE,
     find_main_file,

@@ -10,9 +10,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from accord.client.case_directories import list_directory
-from accord.client.nesting import TooDeep, parse_nested
-from accord.client.text import read_text
+from accord.client.files.case_directories import list_directory
+from accord.client.files.nesting import TooDeep, parse_nested
+from accord.client.files.text import read_text
 
 if TYPE_CHECKING:
     from yaml import MappingNode, ScalarNode

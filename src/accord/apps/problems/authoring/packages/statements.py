@@ -15,8 +15,8 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from accord.apps.problems.authoring.packages.latex import LatexConverter
-from accord.client.nesting import parse_nested
-from accord.client.text import read_text
+from accord.client.files.nesting import parse_nested
+from accord.client.files.text import read_text
 
 _STATEMENT_PATTERNS = (
     "problem.*",

@@ -19,7 +19,7 @@ from accord.apps.problems.authoring.packages.model import (
 from accord.apps.problems.authoring.packages.programs import describe_included_code
 from accord.apps.problems.authoring.packages.settings import PackageSettings, find_overrides
 from accord.apps.problems.authoring.packages.statements import read_statement
-from accord.client.programs import SUFFIXES_BY_LANGUAGE, list_files
+from accord.client.files.programs import SUFFIXES_BY_LANGUAGE, list_files
 
 DIRECTORY_NAME = "unit_tests"
 """The directory that holds a package's unit tests, and the key of their settings in ``accord.yaml``."""

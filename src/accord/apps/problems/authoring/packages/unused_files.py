@@ -9,7 +9,7 @@ from pathlib import Path
 
 from accord.apps.problems.authoring.packages.model import ProblemPackage
 from accord.apps.problems.authoring.packages.settings import find_overrides
-from accord.client.case_directories import list_directory, name_beside
+from accord.client.files.case_directories import list_directory, name_beside
 
 _DEFINED_PATTERNS = (
     # Accord's own, and the statement of every format

@@ -13,8 +13,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
-from accord.client.json_values import encode_base64
-from accord.client.transport import MAX_REQUEST_BYTES, Transport
+from accord.client.http.json_values import encode_base64
+from accord.client.http.transport import MAX_REQUEST_BYTES, Transport
 
 # These are the gateway's limits.
 _MAX_LOOKUP_FILES = 1000

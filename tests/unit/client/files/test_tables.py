@@ -6,8 +6,8 @@ import random  # noqa: TID251  # the run's seed sets it for each test
 
 import pytest
 
-from accord.client.tables import read_table
-from accord.client.text import BadText
+from accord.client.files.tables import read_table
+from accord.client.files.text import BadText
 from accord.core.model.parameters import are_parameter_names
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from accord.apps.problems.authoring.local_client import make_local_client
 from accord.client import Client, Invalid
-from accord.client.uploads import pack_source
+from accord.client.http.uploads import pack_source
 from accord.core.model.ids import Digest
 from accord.core.model.languages import strip_top_directory
 from tests.support.site import Site, open_site

@@ -28,13 +28,13 @@ from accord.client.errors import (
     hide_password,
     parse_error,
 )
-from accord.client.json_values import to_json_value
+from accord.client.http.json_values import to_json_value
 from accord.client.model import Batch, Task
 
 if TYPE_CHECKING:
     from urllib3 import BaseHTTPResponse
 
-    from accord.client.connections import Body, GatewayPool
+    from accord.client.http.connections import Body, GatewayPool
 
 RETRY_DELAYS_SECONDS = (0.1, 0.2, 0.4, 0.8, 1.6, 2.0, 2.0, 2.0)
 """The delays between retries of a request: about nine seconds in total, to outlast a restart of the
@@ -120,7 +120,7 @@ class Transport:
     @functools.cached_property
     def _pool(self) -> GatewayPool:
         # Imported on first use: urllib3 is slow to import, and some commands send no request.
-        from accord.client.connections import GatewayPool
+        from accord.client.http.connections import GatewayPool
 
         return GatewayPool(self.url)
 
@@ -354,7 +354,7 @@ class Transport:
 
     def lines(self, path: str, **options: Any) -> Iterator[str]:
         """Yield the lines of a stream as they arrive, for ``resume_stream``. Raises an AccordClientError."""
-        from accord.client.connections import iter_lines
+        from accord.client.http.connections import iter_lines
 
         with self._open("GET", path, is_retried=True, **options) as response:
             if response.status >= 300:

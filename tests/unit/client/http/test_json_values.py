@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from accord.client import Client, Invalid, Unreachable
-from accord.client.json_values import to_json_value
-from accord.client.transport import Response, Transport
+from accord.client.http.json_values import to_json_value
+from accord.client.http.transport import Response, Transport
 
 
 class FlakyTransport(Transport):

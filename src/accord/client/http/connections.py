@@ -14,7 +14,7 @@ import urllib3
 from urllib3.util import Url, parse_url
 
 from accord.client.errors import AccordClientError, Unreachable, hide_password
-from accord.client.proxies import find_proxy, make_basic_auth
+from accord.client.http.proxies import find_proxy, make_basic_auth
 
 MAX_CONNECTIONS = 90
 """The most connections that a client opens. This is below the gateway's limit of 100 concurrent

@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from accord.client.text import BadText
+from accord.client.files.text import BadText
 
 _DELIMITERS = ",;\t"
 _DELIMITER_LINE_PATTERN = re.compile(r'"?sep=([^"\n])"?[,;\t ]*\n', re.IGNORECASE)

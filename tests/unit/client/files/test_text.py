@@ -5,7 +5,7 @@ import random  # noqa: TID251  # the run's seed sets it for each test
 
 import pytest
 
-from accord.client.text import BadText, TextDecoder, decode_text, read_lines
+from accord.client.files.text import BadText, TextDecoder, decode_text, read_lines
 
 ENCODINGS = ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"]
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from accord.client.links import is_hidden
+from accord.client.files.links import is_hidden
 
 SUFFIXES_BY_LANGUAGE: Mapping[str, tuple[str, ...]] = {
     "c": (".c",),

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from accord.client.links import check_link
+from accord.client.files.links import check_link
 
 _EXPECTED_OUTPUT_SUFFIXES = (".ans", ".out", ".a")
 _TEST_FILE_PATTERN = re.compile(r"(.+?)(\.(?:in|ans|out|a))(?:\.txt)?", re.IGNORECASE | re.DOTALL)

@@ -1,0 +1,1 @@
+"""Reads users' files: text, tables, programs and directories of test cases."""
