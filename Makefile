@@ -66,7 +66,7 @@ CONCURRENTLY := $(MAKE) --no-print-directory --silent --jobs 4 IS_CONCURRENT=yes
 ifndef IS_CONCURRENT
 .NOTPARALLEL:
 endif
-.PHONY: help setup installed runtime setup-dev bwrap programs run test-unit test-core test test-gate test-offline test-release coverage soak chaos lint format website editor docs dist bench deps-system debian-packages clean
+.PHONY: help setup installed runtime setup-dev bwrap programs run test-unit test-core test test-gate test-offline test-release coverage soak chaos lint format website server-parts native-init editor docs dist bench deps-system debian-packages clean
 
 help: ## List the targets
 	@echo 'make TARGET, where TARGET is one of'
@@ -179,6 +179,13 @@ format: $(GROUP)lint ## Format the code
 	$(PY) -m ruff format
 
 website: editor docs ## Build the website's code editor and documentation
+
+# For setup.py. A native init that exists is kept, because that of an sdist is portable.
+server-parts: website native-init
+
+native-init: | $(WEBSITE_TOOLS)
+	@$(WEBSITE_PY) -c 'import os; from accord.sandbox.launch.native_library import locate_prebuilt, main; \
+	  locate_prebuilt(os.uname().machine).exists() or main([])'
 
 # Accord works without these parts, so a failure is reported once, and not repeated at every start.
 $(WEBSITE)/.tried: $(EDITOR_SOURCES) $(DOCS_SOURCES)

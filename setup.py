@@ -1,41 +1,42 @@
-"""Adds the website's code editor to the wheel. Everything else about the package is in pyproject.toml."""
+"""Adds the server's built parts to the wheel. Everything else about the package is in pyproject.toml."""
 
-import shutil
+import os
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
 from setuptools import setup
 from setuptools.command.build_py import build_py
 
-EDITOR_BUNDLE = Path("accord/gateway/web/static/editor.js")
-NPM_TIMEOUT_SECONDS = 300
+SERVER_PYTHON = tuple(map(int, Path(".python-version").read_text(encoding="utf-8").split(".")))
+MAKE_TIMEOUT_SECONDS = 900
 
 
-class BuildWithEditor(build_py):
-    """Bundles the editor if npm works. The client must install without it, so a failure only warns."""
+class BuildWithServerParts(build_py):
+    """Builds the manual, the editor and the native init, if a server could run on this Python.
+
+    The client must install without them, so a failure only warns.
+    """
 
     def run(self) -> None:
+        # For an editable installation, the checkout's own make targets build the parts.
+        if sys.platform == "linux" and sys.version_info >= SERVER_PYTHON and not self.editable_mode:
+            try:
+                build_server_parts()
+            except (OSError, subprocess.SubprocessError) as error:
+                self.warn(f"The server will lack its manual, editor or native init: {error}")
         super().run()
-        if self.editable_mode:  # a checkout is served from src, where "make editor" puts the bundle
-            return
-        try:
-            bundle = build_editor()
-        except (OSError, subprocess.SubprocessError) as error:
-            self.warn(f"The website's editor was not built, which needs Node and npm: {error}")
-        else:
-            Path(self.build_lib, EDITOR_BUNDLE).write_bytes(bundle)
 
 
-def build_editor() -> bytes:
-    """Return the bundle. It is built in a copy, so that the source tree stays unchanged."""
-    npm = shutil.which("npm") or "npm"  # on Windows it is npm.cmd
-    with tempfile.TemporaryDirectory() as root:
-        copy = Path(root, "editor")
-        shutil.copytree("editor", copy, ignore=shutil.ignore_patterns("node_modules"))
-        for arguments in (["ci", "--no-audit", "--no-fund"], ["run", "build"]):
-            subprocess.run([npm, *arguments], cwd=copy, check=True, timeout=NPM_TIMEOUT_SECONDS)
-        return Path(root, "src", EDITOR_BUNDLE).read_bytes()
+def build_server_parts() -> None:
+    """Build the parts below src, with tools that are deleted afterwards."""
+    # pip's PYTHONPATH isolates this process, and would hide the packages of the tools' environment.
+    env = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    with tempfile.TemporaryDirectory() as tools:
+        variables = [f"VENV={tools}", f"PYTHON={sys.executable}"]
+        command = ["make", "--keep-going", "server-parts", *variables]
+        subprocess.run(command, env=env, check=True, timeout=MAKE_TIMEOUT_SECONDS)
 
 
-setup(cmdclass={"build_py": BuildWithEditor})
+setup(cmdclass={"build_py": BuildWithServerParts})

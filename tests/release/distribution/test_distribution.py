@@ -114,6 +114,21 @@ def test_the_wheel_contains_the_built_parts_and_every_source_file(checkout):
         assert sources - set(wheel.namelist()) == set()
 
 
+@pytest.mark.timeout(900)
+def test_a_wheel_from_a_git_url_contains_the_built_parts(tmp_path):
+    command = [sys.executable, "-m", "pip", "wheel", "--no-deps", f"git+{ROOT.as_uri()}"]
+    subprocess.run(command, cwd=tmp_path, check=True)
+
+    (path,) = tmp_path.glob("*.whl")
+    with zipfile.ZipFile(path) as wheel:
+        assert {
+            "accord/gateway/web/static/editor.js",
+            "accord/gateway/web/static/docs/tutorial/tour.html",
+            "accord/gateway/web/static/docs/_static/mermaid.js",
+            f"accord/sandbox/guest/{locate_prebuilt(os.uname().machine).name}",
+        } <= set(wheel.namelist())
+
+
 def test_the_sdist_contains_everything_that_make_needs(checkout):
     with tarfile.open(checkout / SDIST) as sdist:
         names = {name.partition("/")[2] for name in sdist.getnames()}
