@@ -1,7 +1,8 @@
 """Measures users' jobs against peers and controls: ``python -m benchmarks [JOB ...]``.
 
 Run it on an idle machine, because it counts the CPU time of all processes.
-Prints a Markdown table. With ``--write``, it replaces the table and the chart in docs/benchmarks.md.
+Prints a Markdown table. With ``--write``, it replaces the table and the chart in docs/benchmarks.md,
+and the README's excerpt.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from benchmarks.server import read_machine_cpu_seconds, start_server
 
 DOCS_DIR = Path(__file__).parent.parent / "docs"
 ROUNDS = 3
+README_JOBS = ("batch", "cpp", "run_code", "sweep", "echo")
 ROW_PIXELS, DOUBLING_PIXELS, LABEL_PIXELS, AXIS_PIXELS = 30, 44, 590, 720
 
 
@@ -100,11 +102,16 @@ def draw_chart(rows: Sequence[Row]) -> str:
     return "\n".join(parts)
 
 
-def write_docs(rows: Sequence[Row]) -> None:
-    page = DOCS_DIR / "benchmarks.md"
+def replace_table(page: Path, rows: Sequence[Row]) -> None:
     table = re.compile(r"^\| job \|.*?\n\n", re.MULTILINE | re.DOTALL)
     text = table.sub(f"{format_table(rows)}\n\n", page.read_text(encoding="utf-8"), 1)
     page.write_text(text, encoding="utf-8")
+
+
+def write_docs(rows: Sequence[Row]) -> None:
+    readme_jobs = [JOBS[name] for name in README_JOBS]
+    replace_table(DOCS_DIR.parent / "README.md", [row for row in rows if row.job in readme_jobs])
+    replace_table(DOCS_DIR / "benchmarks.md", rows)
     (DOCS_DIR / "img" / "benchmarks.svg").write_text(draw_chart(rows), encoding="utf-8")
 
 

@@ -33,15 +33,7 @@ MAKE_COMMANDS = (
     "make docs",  # by the checkout fixture
     "make dist",
 )
-BENCHMARKS = {
-    "python -m benchmarks batch": "--rounds 1",
-    "python -m benchmarks run_code": "--rounds 1",
-    "python -m benchmarks sweep": "--rounds 1",
-    "python -m benchmarks echo": "--rounds 1",
-    "python -m benchmarks run": "--rounds 1",
-    "python -m benchmarks.verdicts_under_load": "--programs 1 --busy 0 --slots 1 --limit 2",
-}
-"""With options that shorten each. The tests check that they run, not what they measure."""
+BENCHMARK_COMMAND = "python -m benchmarks"
 CLIENT_INSTALLATION = "pip install ."
 LANGUAGE_INSTALLATION = "accord language install cpp java"  # run by platforms/test_languages.py
 COMPOSE_COMMAND = "docker compose up"  # run by containers/test_compose.py
@@ -139,7 +131,7 @@ def test_every_command_of_the_readme_is_run_by_a_test():
     commands = {*INLINE_COMMANDS, *(b.script.strip() for b in BLOCKS if b.script[:5] == "make ")}
     assert commands == {
         *MAKE_COMMANDS,
-        *BENCHMARKS,
+        BENCHMARK_COMMAND,
         CLIENT_INSTALLATION,
         LANGUAGE_INSTALLATION,
         COMPOSE_COMMAND,
@@ -156,9 +148,8 @@ def test_a_job_of_the_readme_works_with_the_wheel(checkout, server, block):
     run_block(block, checkout, make_env(checkout, ACCORD_URL=server.url), port)
 
 
-@pytest.mark.parametrize("command", BENCHMARKS, ids=lambda command: command.split()[2])
-def test_a_benchmark_of_the_readme_runs(checkout, server, command):
-    assert run_block(Block(f"{command} {BENCHMARKS[command]}"), checkout, make_env(checkout))
+def test_the_benchmarks_of_the_readme_run(checkout, server):
+    assert run_block(Block(f"{BENCHMARK_COMMAND} --rounds 1"), checkout, make_env(checkout))
 
 
 def test_the_documentation_has_search_the_python_api_and_diagrams_without_the_internet(
