@@ -1,4 +1,4 @@
-"""The system tests: third-party clients, one cluster, and the bare machine."""
+"""The system tests: third-party clients, imitated machines and one cluster."""
 
 from __future__ import annotations
 

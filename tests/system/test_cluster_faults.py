@@ -18,13 +18,7 @@ from tests.support.requirements import require, skip_missing_dependency
 
 report_progress = partial(print, end="")
 FAULTS = {fault.description: fault for fault in faults_for(standalone=False)}
-COMMON_FAULTS = (
-    "the leading judicator is killed",
-    "the primary of MongoDB is killed",
-    "the leader of etcd hangs",
-    "an executor is killed",
-    "the leading judicator is isolated",
-)
+COMMON_FAULTS = ("the leading judicator is killed", "an executor is killed")
 
 
 @pytest.fixture(scope="module")

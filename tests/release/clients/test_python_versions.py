@@ -4,10 +4,10 @@ import subprocess
 
 import pytest
 
+from tests.release.bare_machine import clone_checkout, install_python
 from tests.support.paths import ROOT
 from tests.support.readme import JOBS, run_block
 from tests.support.running_server import clean_env
-from tests.system.bare_machine import clone_checkout, install_python
 
 
 @pytest.mark.timeout(900)

@@ -28,7 +28,7 @@ TRACKED = subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).spli
 SERVER_BLOCK = find_block("accord up")
 MAKE_COMMANDS = (
     "make setup",  # by tests/release/platforms
-    "make run",  # by tests/system/test_bare_machine.py
+    "make run",  # by tests/release/platforms
     "make test",  # by .ci/run
     "make docs",  # by the checkout fixture
     "make dist",

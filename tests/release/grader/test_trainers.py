@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
+from tests.release.bare_machine import install_python
 from tests.support.paths import ROOT
 from tests.support.running_server import clean_env
-from tests.system.bare_machine import install_python
 
 pytestmark = pytest.mark.timeout(1800)
 

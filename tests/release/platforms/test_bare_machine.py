@@ -11,16 +11,15 @@ import pytest
 
 from accord.cli.admin.launcher import find_free_ports
 from accord.client.environments import LOCAL_PYTHON_VERSION
-from tests.support.machines import MACHINES
-from tests.support.readme import JOBS, find_block
-from tests.system.bare_machine import (
-    GATE_ROWS,
+from tests.release.bare_machine import (
     check_make_test,
     check_quick_start,
     describe_expected_skips,
     install_python,
     open_bare_machine,
 )
+from tests.support.machines import MACHINES
+from tests.support.readme import JOBS, find_block
 
 CORE_TEST_ROWS = (
     "container-with-advised-options",
@@ -34,6 +33,7 @@ CORE_TEST_ROWS = (
 @pytest.fixture(scope="module")
 def trixie():
     with open_bare_machine("trixie") as machine:
+        machine.run("test $(id -u) != 0; ! command -v cc gcc g++ curl git npm bwrap")
         yield machine
 
 
@@ -65,7 +65,7 @@ def test_the_quick_start_and_the_core_tests_work_without_a_python_in_usr(version
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("row", [row for row in MACHINES if row not in GATE_ROWS])
+@pytest.mark.parametrize("row", [row for row in MACHINES if row != "debian"])
 def test_the_quick_start_works_on_the_other_machines(trixie, row):
     check_quick_start(trixie, row)
 

@@ -6,9 +6,7 @@ import shlex
 import pytest
 
 from accord.cli.admin.launcher import find_free_ports
-from tests.release.docker_engine import open_engine
-from tests.support.requirements import require
-from tests.system.bare_machine import (
+from tests.release.bare_machine import (
     check_make_run,
     check_make_test,
     clone_checkout,
@@ -17,6 +15,8 @@ from tests.system.bare_machine import (
     run_script,
     select_network_variables,
 )
+from tests.release.docker_engine import open_engine
+from tests.support.requirements import require
 
 pytestmark = pytest.mark.timeout(7200)  # gVisor's system calls are slow
 

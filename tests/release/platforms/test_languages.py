@@ -3,8 +3,8 @@
 import pytest
 
 from accord.cli.admin.launcher import find_free_ports
+from tests.release.bare_machine import open_bare_machine
 from tests.support.readme import find_block
-from tests.system.bare_machine import open_bare_machine
 
 
 @pytest.mark.timeout(1800)

@@ -5,15 +5,15 @@ import subprocess
 
 import pytest
 
-from tests.release.docker_engine import START_TIMEOUT_SECONDS, Engine, open_engine
-from tests.support.paths import ROOT
-from tests.support.waiting import poll_until
-from tests.system.bare_machine import (
+from tests.release.bare_machine import (
     check_make_run,
     clone_checkout,
     run_script,
     select_network_variables,
 )
+from tests.release.docker_engine import START_TIMEOUT_SECONDS, Engine, open_engine
+from tests.support.paths import ROOT
+from tests.support.waiting import poll_until
 
 pytestmark = [pytest.mark.timeout(3600), pytest.mark.requires("landlock", "mounts", "ip", "curl")]
 

@@ -25,8 +25,6 @@ from tests.support.readme import find_block
 from tests.support.requirements import require
 from tests.support.uids import FIRST_UID
 
-GATE_ROWS = ("debian", "default-container")
-"""The rows of ``MACHINES`` on which the merge gate runs the quick start."""
 _BUILD_LOG = ".venv/website/build.log"
 _UID = FIRST_UID + 300
 _MISSING_SOFTWARE = ("curl", "git")
