@@ -39,15 +39,23 @@ RUN /opt/accord/bin/accord admin install mongod \
  && rm /usr/local/lib/accord/mongod-*/bin/mongos \
  && /opt/accord/bin/pip uninstall --yes py-rattler
 
+# Debian 12's etcd 3.4 is no longer supported. Debian 13 has 3.5, the only series that reads 3.4's data.
+FROM docker.io/library/debian:trixie-slim AS etcd
+RUN apt-get update \
+ && apt-get download etcd-server \
+ && dpkg-deb --extract etcd-server_*.deb /etcd
+
 FROM docker.io/library/debian:bookworm-slim AS system
 # A named volume mounted at /var/lib/accord inherits this owner.
 RUN apt-get update \
  && apt-get install -y --no-install-recommends \
-    ca-certificates etcd-server tini \
+    ca-certificates tini \
  && rm -rf /var/lib/apt/lists/* \
  && useradd --uid 10001 --home-dir /var/lib/accord --create-home accord \
  && chmod 0700 /var/lib/accord \
  && install --directory --owner accord --group accord --mode 0700 /srv/authority /srv/tokens /srv/executor
+COPY --from=etcd /etcd/usr/bin/etcd /usr/bin/etcd
+COPY --from=etcd /etcd/usr/share/doc/etcd-server/copyright /usr/share/doc/etcd-server/
 COPY --from=build /opt/python /opt/python
 COPY --from=build /usr/local/lib/accord /usr/local/lib/accord
 ENV PATH=/opt/accord/bin:/usr/local/bin:/usr/bin:/bin ACCORD_DATA=/var/lib/accord

@@ -21,6 +21,7 @@ _GROUPS = {
     "apps/docker/test_harnesses.py": "clusters",
     "cluster/test_cluster.py": "clusters",
     "cluster/test_designs.py": "clusters",
+    "cluster/test_etcd_upgrade.py": "clusters",
     "cluster/test_joining.py": "clusters",
     "cluster/test_machine_pages.py": "clusters",
     "cluster/test_newest_mongodb.py": "clusters",

@@ -189,6 +189,11 @@ class Engine:
         plugin.write_bytes(content)
         plugin.chmod(0o755)
 
+    def import_base_images(self) -> None:
+        """Create the images that the Dockerfile starts from."""
+        self.import_debian("debian:bookworm-slim", "bookworm", [], str(SOURCES))
+        self.import_debian("debian:trixie-slim", "trixie", [])
+
     def import_debian(self, tag: str, suite: str, packages: Sequence[str], *arguments: str) -> None:
         """Create an image of a Debian release, in which pip works. ``arguments`` go to mmdebstrap."""
         pip = self.directory / "pip.conf"
@@ -243,7 +248,7 @@ def open_engine_with_accord() -> Iterator[Engine]:
     require(SOURCES)
     with ExitStack() as after_engine, open_engine() as engine:
         engine.install_compose()
-        engine.import_debian("debian:bookworm-slim", "bookworm", [], str(SOURCES))
+        engine.import_base_images()
         engine.build("--tag=accord", f"--tag=accord:{__version__}")
         net = network.Network()
         after_engine.callback(net.remove)

@@ -27,7 +27,7 @@ def build_base_image(archive: Path) -> None:
     """Build the Dockerfile, and save the image."""
     require(SOURCES)
     with open_engine() as engine:
-        engine.import_debian("debian:bookworm-slim", "bookworm", [], str(SOURCES))
+        engine.import_base_images()
         engine.build(
             f"--tag={BASE_IMAGE}", "--build-arg=SCALERS=kubernetes", "--build-arg=CONVERTERS="
         )
