@@ -295,7 +295,7 @@ class CourseCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_course(self, name: str) -> None:
-        """Delete a course. Its tokens are revoked. Raises NotFound."""
+        """Delete a course. Its tokens are revoked. Raises NotFound, or Invalid if it has a pool."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def set_members(self, name: str, members: Members) -> Course:

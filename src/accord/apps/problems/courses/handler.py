@@ -55,6 +55,7 @@ from accord.core.model.user import (
     hash_token,
 )
 from accord.judicator.extension import Kernel
+from accord.judicator.records.pools import read_assignments
 from accord.judicator.records.versioned import scan_all, update_value
 from accord.ports.clock import IdGenerator
 from accord.ports.store import KeyValueStore, Store
@@ -312,6 +313,12 @@ class CourseHandler(CourseCalls):
             self._update(name, owner, lambda course: _with_problem(course, new, owner))
 
     def delete_course(self, name: str) -> None:
+        # A pool belongs to the name, so whoever took that name next would get the pool.
+        if pool := read_assignments(self._store).courses.get(name):
+            raise Invalid(
+                f"The course {name} still has the pool {pool}. An administrator must first run: "
+                f"accord executor pool unassign {pool} --course {name}"
+            )
 
         def delete(stored: bytes | None) -> tuple[None, None]:
             if stored is None:

@@ -206,11 +206,26 @@ def test_former_teacher_cannot_enter_the_pool_by_a_retry(
     response = auth_site.post(path, json=PROGRAM, headers=FOR_ALGO, token=tom)
     task_id = (response.json or {})["id"]
     auth_site.judicator.cancel(task_id)
+    root = auth_site.token("root", Role.ADMIN)
+    auth_site.call("DELETE", ASSIGNMENT, token=root)
     assert auth_site.call("DELETE", "/api/v1/courses/algo", token=tom).status_code == 204
+    pools.assign(auth_site.judicator, "exam", "algo", "course")
     retry = f"/api/v1/tasks/{task_id}/retry"
     assert auth_site.post(retry, token=tom).status_code == 403
     auth_site.call("PUT", "/api/v1/courses/algo", json={}, token=tina)
     assert auth_site.post(retry, token=tom).status_code == 403
+
+
+def test_a_course_cannot_leave_its_pool_to_the_next_one_of_its_name(
+    auth_site: Site, tina: str
+) -> None:
+    pools.assign(auth_site.judicator, "exam", "algo", "course")
+
+    refusal = auth_site.call("DELETE", "/api/v1/courses/algo", token=tina)
+
+    assert refusal.status_code == 422
+    assert "pool unassign exam --course algo" in refusal.text
+    assert auth_site.call("GET", "/api/v1/courses/algo", token=tina).status_code == 200
 
 
 def test_task_for_a_future_course_does_not_follow_it_into_its_pool(auth_site: Site) -> None:
