@@ -148,7 +148,10 @@ class CourseMethods(ProblemMethods):
         self._http.request("POST", f"{_course_path(name)}/accept", idempotent=True)
 
     def delete_course(self, name: str) -> None:
-        """Delete a course. Its members' submissions are kept. Raises NotFound, or Invalid if it has a pool."""
+        """Delete a course. Its members' submissions are kept.
+
+        Raises NotFound, or Invalid if it has a pool.
+        """
         self._http.request("DELETE", _course_path(name), idempotent=False)
 
     def add_students(

@@ -45,9 +45,9 @@ class BlobStore(Protocol):
     ) -> tuple[Digest, int]:
         """Stream bytes into the store durably, and return their digest and size.
 
-        Grants ``user`` access. Storing an existing blob renews it, and repairs it if it is
-        damaged. Raises Invalid if the digest is not the ``expected`` one, or DiskFull. Nothing is left
-        behind in these cases, or if the iterator raises.
+        Grants ``user`` access. Storing an existing blob renews it, and repairs it if it is known
+        to be damaged. Raises Invalid if the digest is not the ``expected`` one, or DiskFull. Nothing is
+        left behind in these cases, or if the iterator raises.
         """
 
     def put_all(self, blobs: Sequence[SmallBlob]) -> None:

@@ -251,17 +251,22 @@ class S3BlobStore(CheckedBlobStore):
     def put(
         self, chunks: Iterable[bytes], user: UserName | None = None, expected: Digest | None = None
     ) -> tuple[Digest, int]:
-        # R2 and GCS allow one write a second to a key, and a versioned bucket keeps every write.
-        # So equal blobs take turns, and only the first is uploaded.
-        with (
-            spool_blob(chunks, expected, compute_sha256) as (digest, info, spool),
-            self._upload_locks[digest],
-        ):
-            entry = self._reserve(digest)
-            # A blob that was found to be damaged has lost its checksums.
-            if entry.state != "stored" or entry.checksums != info.checksums:
-                self._bucket.upload(entry.name, spool)
-            self._publish(digest, entry.name, info, user)
+        with spool_blob(chunks, expected, compute_sha256) as (digest, info, spool):
+            # R2 and GCS allow one write a second to a key, and a versioned bucket keeps every write.
+            # So equal blobs take turns, and only the first is uploaded.
+            last_failure = self._bucket.failed_at
+            with self._upload_locks[digest]:
+                # A blob that was found to be damaged has lost its checksums.
+                stored = self._update_stored(digest, lambda entry: entry.renew(self._now(), user))
+                if stored and stored.checksums == info.checksums:
+                    return digest, info.size
+
+                # In an outage, each waiting thread would otherwise add its own timeouts.
+                if self._bucket.failed_at != last_failure:
+                    raise Unavailable("The object storage cannot be used. Try again later.")
+                name = self._reserve(digest)
+                self._bucket.upload(name, spool)
+                self._publish(digest, name, info, user)
         return digest, info.size
 
     def _publish(self, digest: Digest, name: str, info: BlobInfo, user: UserName | None) -> None:
@@ -278,8 +283,8 @@ class S3BlobStore(CheckedBlobStore):
             self._bucket.delete(name)
             raise Unavailable("The upload took so long that it expired. Try again.")
 
-    def _reserve(self, digest: Digest) -> _Entry:
-        """Return the blob's entry, which the collector now spares for a grace period."""
+    def _reserve(self, digest: Digest) -> str:
+        """Return the name of the blob's object, which the collector now spares for a grace period."""
 
         def renew(entry: _Entry | None) -> _Entry:
             if entry:
@@ -289,7 +294,7 @@ class S3BlobStore(CheckedBlobStore):
 
         while (entry := self._update(digest, renew)) is None or entry.state == "deleting":
             self._finish_deletion(digest, entry)
-        return entry
+        return entry.name
 
     def _finish_deletion(self, digest: Digest, entry: _Entry | None) -> None:
         if entry and entry.state == "deleting":
