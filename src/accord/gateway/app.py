@@ -48,6 +48,7 @@ from accord.gateway.http.deliveries import DeliveryReporter
 from accord.gateway.http.overview import fetch_overview
 from accord.gateway.http.parsing import Environ, StartResponse
 from accord.gateway.web import docs, repeated_forms, site
+from accord.gateway.web.commands import site_url
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.judicator import Judicator
 from accord.system.clock import map_with_timeout
@@ -282,7 +283,9 @@ def _make_base_app[T: GatewayApp](app_class: type[T], settings: Settings) -> T:
     Bootstrap5(app)
     warning = WEAK_ISOLATION_NOTICES["none"] if settings.allows_no_sandbox else ""
     app.jinja_env.globals["sandbox_warning"] = warning
-    app.jinja_env.globals["viewer"] = None  # the debug service shows /api/ without the website
+    # The debug service shows /api/ without the website's blueprint.
+    app.jinja_env.globals["viewer"] = None
+    app.jinja_env.globals["site_url"] = site_url
     return app
 
 

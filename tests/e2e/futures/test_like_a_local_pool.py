@@ -73,12 +73,16 @@ def test_a_log_of_the_script_neither_repeats_calls_nor_restarts_workers(lab: Lab
             readers.write("input", text)
             return readers.by_program("input"), readers.calls
         with Executor(1) as executor, open("log", "a", buffering=1) as log:
-            for text in "abc":
+            for text in "abcdefgh":
                 print(*executor.submit(solve, text).result())
                 print(text, file=log)
     """)
 
-    assert (stdout.splitlines(), stderr) == (["a 1", "b 2", "c 3"], "")
+    texts, numbers = stdout.split()[::2], list(map(int, stdout.split()[1::2]))
+    assert ("".join(texts), stderr) == ("abcdefgh", "")
+    # Another slot may take a call, and its worker counts from 1. A repeated call would skip a number.
+    assert all(number == 1 or number - 1 in numbers[:index] for index, number in enumerate(numbers))
+    assert numbers.count(1) <= len(numbers) / 2
 
 
 def test_an_untrusted_call_raises_instead_of_reading_an_old_copy(lab: Lab) -> None:

@@ -443,7 +443,10 @@ class _Listing:
         clock.advance(1)
         report = judicator.all_storage()
         assert [usage.user for usage in report.users] == [ann, bob]
-        assert judicator.storage("bob").users == report.users[1:]
+        # One user's report has the parts only near the quota.
+        assert judicator.storage("bob").users == (
+            msgspec.structs.replace(report.users[1], parts=()),
+        )
         assert 0 < report.users[1].tasks == report.users[1].used < report.users[1].limit
         assert 0 < report.reserve < report.space.free <= report.space.size
 

@@ -74,7 +74,6 @@ for _name, _filter in {
 }.items():
     blueprint.add_app_template_filter(_filter, _name)
 blueprint.add_app_template_filter(commands.add_url)
-blueprint.add_app_template_global(commands.site_url)
 blueprint.add_app_template_global(commands.find_data_dir)
 for _part in (batches, images, retry, sweep, task_list, users):
     blueprint.register_blueprint(_part.blueprint)
