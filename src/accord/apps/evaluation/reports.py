@@ -66,7 +66,7 @@ class Counts(msgspec.Struct, frozen=True):
     by_kind: Counter[str]
 
     @property
-    def judged(self) -> int:
+    def judged_count(self) -> int:
         """The number of samples that count toward the score."""
         return self.passed + self.by_kind[_JUDGED] + sum(count for _, count in self.failures)
 
